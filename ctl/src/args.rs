@@ -470,14 +470,14 @@ fn flag_source(matches: &ArgMatches, flag: &str, word: String) -> FlagValue {
 /// Parses the command line into a command and the daemon to send it to. Clap also reports `--help`
 /// as an error.
 pub(crate) fn parse(
-    typed: impl IntoIterator<Item = OsString>,
+    args: impl IntoIterator<Item = OsString>,
 ) -> Result<(Command, HostSelection), clap::Error> {
-    let typed: Vec<OsString> = typed.into_iter().collect();
-    let again = |_| command().try_get_matches_from(secret::with_default_length(&typed));
-    let matches = command().try_get_matches_from(&typed).or_else(again)?;
+    let args: Vec<OsString> = args.into_iter().collect();
+    let retry = |_| command().try_get_matches_from(secret::with_default_length(&args));
+    let matches = command().try_get_matches_from(&args).or_else(retry)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
-    if let Command::Service(ServiceCommand::Create(create)) = &mut cli.command {
-        create.detect_command_separator(&typed);
+    if let Command::Service(ServiceCommand::Create(create_args)) = &mut cli.command {
+        create_args.detect_command_separator(&args);
     }
     let context = flag_source(&matches, "context", cli.context.unwrap_or_default());
     Ok((cli.command, HostSelection::new(flag_source(&matches, "host", cli.host), context)))
@@ -513,11 +513,11 @@ mod tests {
 
     #[test]
     fn every_command_has_an_example() {
-        let mut open = vec![command()];
-        while let Some(command) = open.pop() {
-            let leaf = !command.has_subcommands();
-            assert!(!leaf || command.get_after_help().is_some(), "{}", command.get_name());
-            open.extend(command.get_subcommands().cloned());
+        let mut pending = vec![command()];
+        while let Some(command) = pending.pop() {
+            let is_leaf = !command.has_subcommands();
+            assert!(!is_leaf || command.get_after_help().is_some(), "{}", command.get_name());
+            pending.extend(command.get_subcommands().cloned());
         }
     }
 
@@ -525,8 +525,8 @@ mod tests {
     fn config_help_does_not_mention_secrets() {
         let mut config = command().find_subcommand("config").cloned().unwrap();
         assert!(config.get_subcommands().count() == 11);
-        for verb in config.get_subcommands_mut() {
-            let help = verb.render_long_help().to_string().to_lowercase();
+        for subcommand in config.get_subcommands_mut() {
+            let help = subcommand.render_long_help().to_string().to_lowercase();
             assert!(help.contains("config") && !help.contains("secret"), "{help}");
         }
     }
@@ -534,9 +534,9 @@ mod tests {
     #[test]
     fn service_update_help_shows_no_defaults() {
         let mut service = command().find_subcommand("service").cloned().unwrap();
-        for (verb, expected) in [("create", true), ("update", false)] {
-            let verb = service.find_subcommand_mut(verb).unwrap();
-            let help = verb.render_long_help().to_string();
+        for (subcommand, expected) in [("create", true), ("update", false)] {
+            let subcommand = service.find_subcommand_mut(subcommand).unwrap();
+            let help = subcommand.render_long_help().to_string();
             assert!(help.contains("Number of tasks"), "{help}");
             assert_eq!(help.contains("[default: "), expected, "{help}");
         }
@@ -544,51 +544,51 @@ mod tests {
 
     /// Returns every command and subcommand.
     fn all_commands() -> Vec<clap::Command> {
-        let mut all = vec![command()];
-        let mut at = 0;
-        while let Some(one) = all.get(at).cloned() {
-            all.extend(one.get_subcommands().cloned());
-            at += 1;
+        let mut commands = vec![command()];
+        let mut index = 0;
+        while let Some(subcommand) = commands.get(index).cloned() {
+            commands.extend(subcommand.get_subcommands().cloned());
+            index += 1;
         }
-        all
+        commands
     }
 
     /// Returns the defaults that are written by hand in the help text. Defaults that clap prints
     /// need no check, because they are the values that clap uses.
-    fn written_defaults(verb: &clap::Command) -> Vec<(&clap::Arg, String)> {
-        let all = verb.get_arguments().filter_map(|typed| {
-            let help = typed.get_help()?.to_string();
+    fn written_defaults(subcommand: &clap::Command) -> Vec<(&clap::Arg, String)> {
+        let defaults = subcommand.get_arguments().filter_map(|arg| {
+            let help = arg.get_help()?.to_string();
             let (_, default) = help.split_once("[default: ")?;
-            Some((typed, default.to_owned()))
+            Some((arg, default.to_owned()))
         });
-        all.collect()
+        defaults.collect()
     }
 
     #[test]
     fn defaults_in_help_match_actual_defaults() {
-        let mut seen = 0;
-        for mut verb in all_commands() {
-            let help = verb.render_long_help().to_string();
-            let is_update = verb.get_name() == "update";
+        let mut count = 0;
+        for mut subcommand in all_commands() {
+            let help = subcommand.render_long_help().to_string();
+            let is_update = subcommand.get_name() == "update";
             assert!(
                 !is_update || !help.contains("[default: "),
                 "update commands have no defaults: {help}"
             );
-            for (typed, default) in written_defaults(&verb) {
+            for (arg, default) in written_defaults(&subcommand) {
                 // A flag's implied value, which applies only when the flag is passed without one,
                 // must not be documented as a default.
-                let needs_value = typed.get_num_args().is_none_or(|count| count.min_values() > 0);
-                assert!(needs_value, "{} has no default: {help}", typed.get_id());
-                let expected = match typed.get_id().as_str() {
+                let needs_value = arg.get_num_args().is_none_or(|count| count.min_values() > 0);
+                assert!(needs_value, "{} has no default: {help}", arg.get_id());
+                let expected = match arg.get_id().as_str() {
                     "version_limit" => format!("{VERSIONS_KEPT_DEFAULT}]"),
                     "lines" => format!("{PAGE_DEFAULT}]"),
                     _ => default.clone(),
                 };
                 assert_eq!(default, expected, "{help}");
-                seen += 1;
+                count += 1;
             }
         }
-        assert!(seen > 30, "found only {seen} defaults");
+        assert!(count > 30, "found only {count} defaults");
     }
 
     #[test]
@@ -606,17 +606,17 @@ mod tests {
 
     #[test]
     fn flags_after_the_command_belong_to_the_task() {
-        for (typed, is_command) in [
+        for (args, is_command) in [
             (&["coffer", "service", "create", "--name", "n", "--", "sh", "-d", "--"][..], true),
             (&["coffer", "service", "create", "--name", "n", "sh", "-d", "--"][..], false),
             (&["coffer", "service", "create", "--name", "n", "-d", "sh", "-d", "--"][..], false),
         ] {
-            let (command, _) = parse(typed.iter().map(OsString::from)).unwrap();
-            let Command::Service(ServiceCommand::Create(create)) = command else {
-                panic!("{typed:?} should parse as service create");
+            let (command, _) = parse(args.iter().map(OsString::from)).unwrap();
+            let Command::Service(ServiceCommand::Create(create_args)) = command else {
+                panic!("{args:?} should parse as service create");
             };
             let expected = (["sh", "-d", "--"].map(str::to_owned).to_vec(), is_command);
-            assert_eq!((create.words, create.is_command), expected, "{typed:?}");
+            assert_eq!((create_args.words, create_args.is_command), expected, "{args:?}");
         }
     }
 }

@@ -238,20 +238,20 @@ impl Client {
 
     /// Returns the root certificate as PEM.
     pub(crate) async fn root(&self) -> Result<String, CallError> {
-        let answer = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
-        non_empty(answer.root_certificate, "the root certificate")
+        let response = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
+        non_empty(response.root_certificate, "the root certificate")
     }
 
     /// Returns the cluster's current log index.
     pub(crate) async fn index(&self) -> Result<u64, CallError> {
-        let answer = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
-        Ok(answer.index)
+        let response = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
+        Ok(response.index)
     }
 
     /// Starts a data key rotation, or joins the one in progress.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
-        let answer = self.request(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
-        key_status(answer.status)
+        let response = self.request(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
+        key_status(response.status)
     }
 
     /// Streams the progress of the data key rotation, starting with the current status.
@@ -259,7 +259,7 @@ impl Client {
         &self,
     ) -> Result<ResponseStream<v1::KeyStatusResponse, KeyStatus>, CallError> {
         let stream = self.request(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, |answer| key_status(answer.status)))
+        Ok(ResponseStream::new(&self.host, stream, true, |response| key_status(response.status)))
     }
 
     /// Updates the cluster's settings, including autolock. If this turns autolock on, returns the
@@ -334,8 +334,8 @@ async fn open_channel(
     let mut first = Some(stream);
     // Never reconnect, since that would hide why the first connection failed.
     let connector = tower::service_fn(move |_: Uri| {
-        let ready = first.take().ok_or_else(|| io::Error::other("the connection was closed"));
-        async move { ready.map(TokioIo::new) }
+        let stream = first.take().ok_or_else(|| io::Error::other("the connection was closed"));
+        async move { stream.map(TokioIo::new) }
     });
     // This hostname is never resolved; the connector supplies the stream.
     let endpoint = Endpoint::from_static("http://coffer.sock");
@@ -345,14 +345,14 @@ async fn open_channel(
 async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
     match host.addr() {
         DaemonAddr::Socket(path) => {
-            let connected = socket::connect(path).await;
-            Ok(Box::new(connected.map_err(|error| unreachable_host(host, &error))?))
+            let stream = socket::connect(path).await;
+            Ok(Box::new(stream.map_err(|error| unreachable_host(host, &error))?))
         }
         DaemonAddr::Context(context) => {
             let session = Session::load(&context.name).ok_or_else(|| logged_out(context))?;
             let root = RootDigest::of(&context.root);
-            let reached = remote::connect(&context.addrs, root, &session).await;
-            Ok(Box::new(reached.map_err(|why| unreachable_managers(host, why))?.stream))
+            let connection = remote::connect(&context.addrs, root, &session).await;
+            Ok(Box::new(connection.map_err(|error| unreachable_managers(host, error))?.stream))
         }
     }
 }
@@ -361,8 +361,8 @@ fn logged_out(context: &Context) -> CallError {
     CallError::LoggedOut(LoginRequired::of(context))
 }
 
-fn unreachable_managers(host: &Host, why: remote::ConnectError) -> CallError {
-    CallError::Unreachable { host: host.clone(), reason: why.reason, advice: why.advice }
+fn unreachable_managers(host: &Host, error: remote::ConnectError) -> CallError {
+    CallError::Unreachable { host: host.clone(), reason: error.reason, advice: error.advice }
 }
 
 fn broken_advice(host: &Host) -> &'static str {
@@ -375,10 +375,10 @@ fn broken_advice(host: &Host) -> &'static str {
 }
 
 fn unreachable_host(host: &Host, error: &io::Error) -> CallError {
-    let file_type = std::fs::metadata(host.path()).map(|found| found.file_type());
-    let no_socket = file_type.is_ok_and(|found| !found.is_socket());
+    let file_type = std::fs::metadata(host.path()).map(|metadata| metadata.file_type());
+    let is_not_socket = file_type.is_ok_and(|file_type| !file_type.is_socket());
     let (reason, advice) = match error.kind() {
-        _ if no_socket => {
+        _ if is_not_socket => {
             ("it is not a socket".to_owned(), "pass the path to cofferd's socket with -H")
         }
         io::ErrorKind::NotFound => ("no such socket".to_owned(), START_ADVICE),
@@ -420,8 +420,8 @@ fn translate(host: &Host, status: &Status) -> CallError {
 /// Reports the root cause of a transport error, since the outer layers add no information.
 fn broken(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
     let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     let reason = match cause.downcast_ref::<io::Error>() {
         Some(error) => os_error(error),
@@ -449,14 +449,14 @@ fn swarm_settings(args: &ClusterSettingsArgs) -> v1::SwarmSettings {
 
 /// Validates an `init` response, and extracts the unlock key if autolock was requested.
 fn initialized(
-    mut answer: InitResponse,
+    mut response: InitResponse,
     autolock: bool,
 ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
-    let unlock_key = autolock.then(|| pending_key(answer.pending_key.take().unwrap_or_default()));
-    require(&answer.node_id, "the node's ID")?;
-    require(&answer.worker_token, "the worker token")?;
-    require(&answer.advertise_addr, "the manager's address")?;
-    Ok((answer, unlock_key.transpose()?))
+    let unlock_key = autolock.then(|| pending_key(response.pending_key.take().unwrap_or_default()));
+    require(&response.node_id, "the node's ID")?;
+    require(&response.worker_token, "the worker token")?;
+    require(&response.advertise_addr, "the manager's address")?;
+    Ok((response, unlock_key.transpose()?))
 }
 
 /// Validates a join token response. The manager token is withheld from everyone but root.
@@ -473,23 +473,23 @@ fn key_status(status: Option<KeyStatus>) -> Result<KeyStatus, CallError> {
     status.ok_or_else(|| invalid_response("the key status is missing"))
 }
 
-/// Collects all pages of a list. `page` takes a cursor and returns the items after it, along with
-/// the next cursor.
+/// Collects all pages of a list. `fetch_page` takes a cursor and returns the items after it,
+/// along with the next cursor.
 async fn all_pages<T>(
-    what: &str,
-    page: impl AsyncFn(String) -> Result<(Vec<T>, String), CallError>,
+    noun: &str,
+    fetch_page: impl AsyncFn(String) -> Result<(Vec<T>, String), CallError>,
 ) -> Result<Vec<T>, CallError> {
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     let mut after = String::new();
     for _ in 0..PAGES_MAX {
-        let (items, next) = page(after).await?;
-        all.extend(items);
+        let (page_items, next) = fetch_page(after).await?;
+        items.extend(page_items);
         if next.is_empty() {
-            return Ok(all);
+            return Ok(items);
         }
         after = next;
     }
-    Err(invalid_response(format!("the list of {what} has too many pages")))
+    Err(invalid_response(format!("the list of {noun} has too many pages")))
 }
 
 fn pending_key(pending: v1::PendingUnlockKey) -> Result<PendingKey, CallError> {
@@ -497,14 +497,14 @@ fn pending_key(pending: v1::PendingUnlockKey) -> Result<PendingKey, CallError> {
     Ok(PendingKey { text, version: pending.version })
 }
 
-fn invalid_response(what: impl Into<String>) -> CallError {
-    CallError::InvalidResponse(what.into())
+fn invalid_response(reason: impl Into<String>) -> CallError {
+    CallError::InvalidResponse(reason.into())
 }
 
-fn require(text: &str, what: &str) -> Result<(), CallError> {
-    if text.is_empty() { Err(invalid_response(format!("{what} is missing"))) } else { Ok(()) }
+fn require(text: &str, description: &str) -> Result<(), CallError> {
+    if text.is_empty() { Err(invalid_response(format!("{description} is missing"))) } else { Ok(()) }
 }
 
-fn non_empty(text: String, what: &str) -> Result<String, CallError> {
-    require(&text, what).map(|()| text)
+fn non_empty(text: String, description: &str) -> Result<String, CallError> {
+    require(&text, description).map(|()| text)
 }

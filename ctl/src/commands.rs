@@ -53,9 +53,9 @@ use crate::host::{Host, HostSelection};
 use crate::out;
 
 /// Runs a command to completion.
-pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), Failure> {
+pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(), Failure> {
     let is_local = is_local_only(&command);
-    let host = || if is_local { choice.local_host() } else { choice.host() };
+    let host = || if is_local { selection.local_host() } else { selection.host() };
     match command {
         Command::Cluster(command) => cluster_command(&host()?, Dialect::Coffer, command).await,
         Command::Swarm(command) => cluster_command(&host()?, Dialect::Docker, command).await,
@@ -74,8 +74,8 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,
-        Command::Access(command) => Box::pin(access::run(choice, command)).await,
-        Command::Session(command) => Box::pin(login_command(choice, command)).await,
+        Command::Access(command) => Box::pin(access::run(selection, command)).await,
+        Command::Session(command) => Box::pin(login_command(selection, command)).await,
         Command::Config(command) => secret::run(&host()?, Class::Config, command).await,
         Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
@@ -91,20 +91,20 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Audit(args) => Box::pin(audit::run(&host()?, *args)).await,
         // Key generation needs no running daemon, so it works in any context.
         Command::Backup(command @ BackupCommand::Keygen { .. }) => {
-            backup::run(&choice.socket()?, command).await
+            backup::run(&selection.socket()?, command).await
         }
         Command::Backup(command) => backup::run(&host()?, command).await,
         Command::Webhook(command) => Box::pin(webhook::run(&host()?, command)).await,
         Command::Console(args) => Box::pin(console::run(&host()?, &args)).await,
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
         #[cfg(target_os = "linux")]
-        Command::Doctor(args) => doctor::run(&choice.socket()?, &args).await,
+        Command::Doctor(args) => doctor::run(&selection.socket()?, &args).await,
         #[cfg(not(target_os = "linux"))]
         Command::Doctor(_) => Err(crate::platform::LinuxOnly::Doctor.into()),
         Command::Completion { shell } => completion::script(shell),
-        Command::Complete { typed } => completion::complete(&host()?, &typed).await,
+        Command::Complete { typed: words } => completion::complete(&host()?, &words).await,
         Command::Man { directory } => man::write(&directory),
-        Command::Version(format) => version::show(choice, format).await,
+        Command::Version(format) => version::show(selection, format).await,
     }
 }
 
@@ -120,15 +120,15 @@ fn is_local_only(command: &Command) -> bool {
     )
 }
 
-async fn login_command(choice: &HostSelection, command: LoginCommand) -> Result<(), Failure> {
+async fn login_command(selection: &HostSelection, command: LoginCommand) -> Result<(), Failure> {
     match command {
-        LoginCommand::Login(args) => login::login(choice, args).await,
-        LoginCommand::Logout => login::logout(&choice.host()?).await,
-        LoginCommand::Context(command) => context::run(choice, command).await,
+        LoginCommand::Login(args) => login::login(selection, args).await,
+        LoginCommand::Logout => login::logout(&selection.host()?).await,
+        LoginCommand::Context(command) => context::run(selection, command).await,
         LoginCommand::Whoami { format } => {
-            access::whoami::who_am_i(&choice.host()?, format.as_deref()).await
+            access::whoami::who_am_i(&selection.host()?, format.as_deref()).await
         }
-        LoginCommand::CanI(args) => access::whoami::can_i(&choice.host()?, &args).await,
+        LoginCommand::CanI(args) => access::whoami::can_i(&selection.host()?, &args).await,
     }
 }
 
@@ -174,14 +174,14 @@ async fn cluster_command(
 
 async fn node_command(host: &Host, command: NodeCommand) -> Result<(), Failure> {
     match command {
-        NodeCommand::Ls { list, filter, read } => {
-            node::list(&host.reading(read), &list, &filter).await
+        NodeCommand::Ls { list, filter, read: consistency } => {
+            node::list(&host.reading(consistency), &list, &filter).await
         }
-        NodeCommand::Ps { list, read, references } => {
-            tasks::list(&host.reading(read), &list, TaskScope::Nodes(&references)).await
+        NodeCommand::Ps { list, read: consistency, references } => {
+            tasks::list(&host.reading(consistency), &list, TaskScope::Nodes(&references)).await
         }
-        NodeCommand::Inspect { pretty, format, read, references } => {
-            node::inspect(&host.reading(read), pretty, format.as_deref(), &references).await
+        NodeCommand::Inspect { pretty, format, read: consistency, references } => {
+            node::inspect(&host.reading(consistency), pretty, format.as_deref(), &references).await
         }
         NodeCommand::Promote { references } => node::promote(host, &references).await,
         NodeCommand::Demote { references } => node::demote(host, &references).await,
@@ -199,20 +199,20 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
     match command {
         ServiceCommand::Create(args) => Box::pin(service::create(host, *args)).await,
         ServiceCommand::Update(args) => Box::pin(service::update(host, *args)).await,
-        ServiceCommand::Scale { wait, wanted } => {
-            Box::pin(service::scale(host, wait, wanted)).await
+        ServiceCommand::Scale { wait, wanted: targets } => {
+            Box::pin(service::scale(host, wait, targets)).await
         }
         ServiceCommand::Rollback { wait, reference } => {
             service::rollback(host, wait, &reference).await
         }
-        ServiceCommand::Ls { list, filter, read } => {
-            service::list(&host.reading(read), &list, &filter).await
+        ServiceCommand::Ls { list, filter, read: consistency } => {
+            service::list(&host.reading(consistency), &list, &filter).await
         }
-        ServiceCommand::Ps { list, read, references } => {
-            tasks::list(&host.reading(read), &list, TaskScope::Services(&references)).await
+        ServiceCommand::Ps { list, read: consistency, references } => {
+            tasks::list(&host.reading(consistency), &list, TaskScope::Services(&references)).await
         }
-        ServiceCommand::Inspect { pretty, format, read, references } => {
-            service::inspect(&host.reading(read), pretty, format.as_deref(), &references).await
+        ServiceCommand::Inspect { pretty, format, read: consistency, references } => {
+            service::inspect(&host.reading(consistency), pretty, format.as_deref(), &references).await
         }
         ServiceCommand::Rm { kill: false, references } => service::remove(host, &references).await,
         ServiceCommand::Rm { kill: true, references } => {

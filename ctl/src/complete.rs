@@ -41,10 +41,10 @@ const KINDS: [(&str, Kind); 8] = [
 
 /// Returns the completions for the words after the program name. The last word is incomplete and
 /// may be empty.
-pub(crate) fn next(root: &Command, typed: &[String]) -> Completion {
-    let Some((last, before)) = typed.split_last() else { return Completion::Other };
+pub(crate) fn next(root: &Command, command_line: &[String]) -> Completion {
+    let Some((last, before)) = command_line.split_last() else { return Completion::Other };
     let mut command = root;
-    let mut place = 1;
+    let mut position = 1;
     let mut words = before.iter();
     while let Some(word) = words.next() {
         if word == "--" {
@@ -54,10 +54,10 @@ pub(crate) fn next(root: &Command, typed: &[String]) -> Completion {
             if option.get_action().takes_values() && !word.contains('=') && words.next().is_none() {
                 return value_of(option);
             }
-        } else if let Some(inner) = command.find_subcommand(word) {
-            (command, place) = (inner, 1);
+        } else if let Some(subcommand) = command.find_subcommand(word) {
+            (command, position) = (subcommand, 1);
         } else if !word.starts_with('-') {
-            place += 1;
+            position += 1;
         }
     }
     if last.starts_with('-') {
@@ -68,15 +68,15 @@ pub(crate) fn next(root: &Command, typed: &[String]) -> Completion {
         names.push("--help".to_owned());
         return Completion::Words(names);
     }
-    let inner = command.get_subcommands().filter(|inner| !inner.is_hide_set());
-    let inner: Vec<_> = inner.map(|inner| inner.get_name().to_owned()).collect();
+    let subcommand = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    let inner: Vec<_> = subcommand.map(|inner| inner.get_name().to_owned()).collect();
     if !inner.is_empty() {
         return Completion::Words(inner);
     }
     // The last positional argument absorbs any remaining words.
-    let places = command.get_positionals().count().max(1);
-    let found = command.get_positionals().nth(place.min(places) - 1);
-    found.map_or(Completion::Other, value_of)
+    let count = command.get_positionals().count().max(1);
+    let arg = command.get_positionals().nth(position.min(count) - 1);
+    arg.map_or(Completion::Other, value_of)
 }
 
 fn option_of<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<&'a Arg> {
@@ -86,7 +86,7 @@ fn option_of<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<
         Some(long) => option.get_long() == Some(long),
         None => name
             .strip_prefix('-')
-            .is_some_and(|short| option.get_short().is_some_and(|own| short.chars().eq([own]))),
+            .is_some_and(|short| option.get_short().is_some_and(|c| short.chars().eq([c]))),
     })
 }
 
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn completions_follow_clap_definition() {
         let root = crate::args::command();
-        let of = |line: &str| next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let complete = |line: &str| next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         for (line, kind) in [
             ("secret rm ", Kind::Secret),
             ("secret inspect --pretty a b", Kind::Secret),
@@ -119,7 +119,7 @@ mod tests {
             ("stack rm ", Kind::Stack),
             ("volume ps ", Kind::Volume),
         ] {
-            assert_eq!(of(line), Completion::Names(kind), "coffer {line}");
+            assert_eq!(complete(line), Completion::Names(kind), "coffer {line}");
         }
         for (line, expected) in [
             ("sec", "secret"),
@@ -129,11 +129,11 @@ mod tests {
             ("cluster ca ", "log"),
             ("swarm ca ", "log"),
         ] {
-            let Completion::Words(words) = of(line) else { panic!("coffer {line}") };
+            let Completion::Words(words) = complete(line) else { panic!("coffer {line}") };
             assert!(words.iter().any(|word| word == expected), "coffer {line}: {words:?}");
         }
         for line in ["service create --name x -- ", "stack deploy -c ", "secret create x "] {
-            assert_eq!(of(line), Completion::Other, "coffer {line}");
+            assert_eq!(complete(line), Completion::Other, "coffer {line}");
         }
     }
 }

@@ -59,30 +59,30 @@ pub(crate) struct Stack {
 
 /// Merges the files into one document and expands its variables. Later files override earlier ones.
 ///
-/// Relative paths are resolved against `folder`. Set `is_shown` if the document will be printed.
+/// Relative paths are resolved against `dir`. Set `is_shown` if the document will be printed.
 /// Variables in a secret's `content` are then left unexpanded, so that the value is not revealed.
 pub(crate) fn merged(
     files: &[File],
-    folder: &Path,
+    dir: &Path,
     variables: &dyn Fn(&str) -> Option<String>,
     is_shown: bool,
 ) -> Result<(Value, Vec<String>), ComposeError> {
     let mut variables = Variables::new(variables, is_shown);
-    let mut whole = Value::Object(Map::new());
+    let mut merged = Value::Object(Map::new());
     for file in files {
         let mut document = parse(file)?;
         variables.fill(&mut document)?;
         merge::normalize(&mut document);
-        merge::overlay(&mut whole, document);
+        merge::overlay(&mut merged, document);
     }
-    merge::resolve_paths(&mut whole, folder);
-    Ok((whole, variables.warnings()))
+    merge::resolve_paths(&mut merged, dir);
+    Ok((merged, variables.warnings()))
 }
 
 fn parse(file: &File) -> Result<Value, ComposeError> {
-    let refused = |reason| ComposeError::Syntax { file: file.name.clone(), reason };
+    let syntax_error = |reason| ComposeError::Syntax { file: file.name.clone(), reason };
     if file.text.len() > COMPOSE_BYTES_MAX {
-        return Err(refused(format!("the file is larger than {COMPOSE_BYTES_MAX} bytes")));
+        return Err(syntax_error(format!("the file is larger than {COMPOSE_BYTES_MAX} bytes")));
     }
     let options = serde_saphyr::options! {
         // Match Docker: 0440 is octal, and `no` is a string.
@@ -93,9 +93,9 @@ fn parse(file: &File) -> Result<Value, ComposeError> {
         with_snippet: false,
     };
     let document = serde_saphyr::from_str_with_options(&file.text, options);
-    match document.map_err(|error| refused(error.to_string()))? {
+    match document.map_err(|error| syntax_error(error.to_string()))? {
         document @ Value::Object(_) => Ok(document),
-        _ => Err(refused("top-level object must be a mapping".to_owned())),
+        _ => Err(syntax_error("top-level object must be a mapping".to_owned())),
     }
 }
 
@@ -128,8 +128,8 @@ pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack
     }
     let mut services = Vec::new();
     for (key, node) in members("services")? {
-        let known = [&secrets[..], &configs[..]];
-        services.push(service::read(key, &node, (known, &top_level), context, &mut warnings)?);
+        let declared = [&secrets[..], &configs[..]];
+        services.push(service::read(key, &node, (declared, &top_level), context, &mut warnings)?);
     }
     Ok(Stack { services, secrets, configs, warnings })
 }

@@ -89,8 +89,8 @@ impl ContextName {
         self.file("pub")
     }
 
-    fn file(&self, ending: &str) -> Result<PathBuf, ContextError> {
-        Ok(folder()?.join(format!("{}.{ending}", self.0)))
+    fn file(&self, extension: &str) -> Result<PathBuf, ContextError> {
+        Ok(folder()?.join(format!("{}.{extension}", self.0)))
     }
 }
 
@@ -125,18 +125,18 @@ impl Context {
 
 /// Returns the sorted names of all contexts except `local`.
 pub(crate) fn names() -> Vec<ContextName> {
-    let entries = folder().ok().and_then(|folder| fs::read_dir(folder).ok());
+    let entries = folder().ok().and_then(|dir| fs::read_dir(dir).ok());
     let files = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let named =
+    let names =
         files.filter_map(|file| ContextName::parse(file.to_str()?.strip_suffix(".json")?).ok());
-    let mut names: Vec<_> = named.collect();
+    let mut names: Vec<_> = names.collect();
     names.sort();
     names
 }
 
 /// Returns the current context's name, or `local` if there is no readable configuration.
 pub(crate) fn current() -> String {
-    let text = folder().ok().and_then(|folder| fs::read_to_string(folder.join(CURRENT)).ok());
+    let text = folder().ok().and_then(|dir| fs::read_to_string(dir.join(CURRENT)).ok());
     let name = text.as_deref().map(str::trim).filter(|name| !name.is_empty());
     name.unwrap_or(LOCAL).to_owned()
 }
@@ -159,16 +159,16 @@ pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
 
 /// Writes a configuration file atomically, so that concurrent commands never see a partial file.
 pub(crate) fn write(file: &Path, text: &str) -> Result<(), ContextError> {
-    let part = create_folder()?.join(format!(".part-{}", std::process::id()));
-    private_file::replace(&part, text.as_bytes())?;
-    Ok(fs::rename(part, file).map_err(|error| WriteError::new(file, &error))?)
+    let temp_file = create_folder()?.join(format!(".part-{}", std::process::id()));
+    private_file::replace(&temp_file, text.as_bytes())?;
+    Ok(fs::rename(temp_file, file).map_err(|error| WriteError::new(file, &error))?)
 }
 
 /// Creates the contexts directory.
 pub(crate) fn create_folder() -> Result<PathBuf, ContextError> {
-    let folder = folder()?;
-    private_file::create_folder(&folder)?;
-    Ok(folder)
+    let dir = folder()?;
+    private_file::create_folder(&dir)?;
+    Ok(dir)
 }
 
 fn folder() -> Result<PathBuf, ContextError> {
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn context_round_trips_only_with_valid_addresses() {
         let name = ContextName::parse("prod").unwrap();
-        for (addrs, is_read) in
+        for (addrs, is_valid) in
             [(&["a:1", "[::1]:2376"][..], true), (&["a:1", "$(reboot):1"], false), (&[], false)]
         {
             let context = Context {
@@ -215,8 +215,8 @@ mod tests {
                 provider: Some("corp".to_owned()),
                 session_until: i64::MAX,
             };
-            let read = Context::parse(&name, context.to_text().as_bytes());
-            assert_eq!(read, is_read.then_some(context), "{addrs:?}");
+            let parsed = Context::parse(&name, context.to_text().as_bytes());
+            assert_eq!(parsed, is_valid.then_some(context), "{addrs:?}");
         }
     }
 }

@@ -48,9 +48,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
 
 /// Reads at most one byte past the limit, which is enough to detect an oversized file.
 fn read_text(path: &Path) -> io::Result<String> {
-    let most = u64::try_from(ENV_FILE_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
+    let limit = u64::try_from(ENV_FILE_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
     let mut text = String::new();
-    File::open(path)?.take(most).read_to_string(&mut text)?;
+    File::open(path)?.take(limit).read_to_string(&mut text)?;
     Ok(text)
 }
 
@@ -63,15 +63,15 @@ pub(crate) fn parse_variable(text: &str) -> Variable {
 }
 
 /// Resolves variables to `NAME=VALUE` entries. The last definition wins. A name without a value is
-/// looked up with `caller`, and is dropped if it is not set there.
+/// looked up with `lookup`, and is dropped if it is not set there.
 pub(crate) fn resolve(
     variables: impl IntoIterator<Item = Variable>,
-    caller: impl Fn(&str) -> Option<String>,
+    lookup: impl Fn(&str) -> Option<String>,
 ) -> Vec<String> {
     let mut env: Vec<String> = Vec::new();
     for (name, value) in variables {
-        env.retain(|known| name_of(known) != name);
-        let value = value.or_else(|| caller(&name));
+        env.retain(|existing| name_of(existing) != name);
+        let value = value.or_else(|| lookup(&name));
         env.extend(value.map(|value| format!("{name}={value}")));
     }
     env
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn bare_names_inherit_and_last_definition_wins() {
-        let caller = |name: &str| (name == "HOME").then(|| "/h".to_owned());
+        let lookup = |name: &str| (name == "HOME").then(|| "/h".to_owned());
         for (words, expected) in [
             (&["A=b"][..], &["A=b"][..]),
             (&["A="], &["A="]),
@@ -104,7 +104,7 @@ mod tests {
             (&["A=x=y"], &["A=x=y"]),
         ] {
             let variables = words.iter().map(|word| parse_variable(word));
-            assert_eq!(resolve(variables, caller), expected, "{words:?}");
+            assert_eq!(resolve(variables, lookup), expected, "{words:?}");
         }
     }
 }

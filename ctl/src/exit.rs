@@ -128,13 +128,13 @@ const NUMBERS: &[(&str, &str)] = &[
 /// to use `--` is removed, because following it would make the argument part of a service's
 /// command.
 fn usage_error(text: &str, usage: &str) -> String {
-    let what = ["\n\nUsage: ", "\n\nFor more information"]
+    let message = ["\n\nUsage: ", "\n\nFor more information"]
         .iter()
         .fold(text, |text, end| text.split_once(end).map_or(text, |(before, _)| before));
-    let lines = what.lines().filter(|line| !line.starts_with("  tip: to pass '"));
-    let what = lines.collect::<Vec<_>>().join("\n");
-    let what = NUMBERS.iter().fold(what, |what, (rusts, plain)| what.replace(rusts, plain));
-    format!("{}\n\n{}\n\nFor more information, try '--help'.", what.trim_end(), usage.trim_end())
+    let lines = message.lines().filter(|line| !line.starts_with("  tip: to pass '"));
+    let message = lines.collect::<Vec<_>>().join("\n");
+    let message = NUMBERS.iter().fold(message, |message, (original, replacement)| message.replace(original, replacement));
+    format!("{}\n\n{}\n\nFor more information, try '--help'.", message.trim_end(), usage.trim_end())
 }
 
 /// Suggests `read` or `inspect` when the user types another tool's verb for reading, such as `get`.
@@ -161,8 +161,8 @@ fn invoked_command() -> Command {
     let mut command = args::command();
     command.build();
     for word in std::env::args_os().skip(1) {
-        if let Some(meant) = command.find_subcommand(&word).cloned() {
-            command = meant;
+        if let Some(subcommand) = command.find_subcommand(&word).cloned() {
+            command = subcommand;
         }
     }
     command
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn usage_errors_have_consistent_layout_without_misleading_tips() {
         let end = "\n\nUsage: coffer x [OPTIONS]\n\nFor more information, try '--help'.";
-        let more = "\n\nFor more information, try '--help'.\n";
+        let help_hint = "\n\nFor more information, try '--help'.\n";
         for (text, expected) in [
             ("error: no <A>\n\nUsage: coffer x --host <URL> <A>", "error: no <A>"),
             ("error: 'x': invalid digit found in string", "error: 'x': expected a whole number"),
@@ -185,7 +185,7 @@ mod tests {
                 "error: --rm\n\n  tip: there is '--rn'",
             ),
         ] {
-            let message = usage_error(&format!("{text}{more}"), "Usage: coffer x [OPTIONS]\n");
+            let message = usage_error(&format!("{text}{help_hint}"), "Usage: coffer x [OPTIONS]\n");
             assert_eq!(message, format!("{expected}{end}"), "{text}");
         }
     }

@@ -9,10 +9,10 @@ pub(crate) struct UnknownFilter(String, String);
 
 /// Validates filters against the supported keys.
 pub(crate) fn parse_filters(
-    typed: &[(String, String)],
-    known: &[&str],
+    filters: &[(String, String)],
+    supported: &[&str],
 ) -> Result<Pairs, UnknownFilter> {
-    Pairs::of(typed.to_vec(), known).map_err(|key| UnknownFilter(key, known.join(", ")))
+    Pairs::of(filters.to_vec(), supported).map_err(|key| UnknownFilter(key, supported.join(", ")))
 }
 
 #[cfg(test)]

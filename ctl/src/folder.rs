@@ -35,9 +35,9 @@ pub(crate) enum FolderError {
 }
 
 /// Reads all values, sorted by name.
-pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext)>, FolderError> {
-    let files = regular_files(folder)?;
-    let too_large = |bytes| FolderError::TooLarge { folder: folder.to_owned(), bytes };
+pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>, FolderError> {
+    let files = regular_files(dir)?;
+    let too_large = |bytes| FolderError::TooLarge { folder: dir.to_owned(), bytes };
     let limit = u64::try_from(REQUEST_BYTES_MAX).unwrap_or(u64::MAX);
     let reported_bytes = files.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
     if reported_bytes > limit {
@@ -46,7 +46,7 @@ pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext
     let mut values = Vec::with_capacity(files.len());
     let mut read_bytes = 0_u64;
     for (name, _) in files {
-        let value = Plaintext::obtain(class, &name, Some(&folder.join(&name)))?;
+        let value = Plaintext::obtain(class, &name, Some(&dir.join(&name)))?;
         // Check the total size again, since a file may have grown or reported the wrong size.
         read_bytes += u64::try_from(value.size_bytes()).unwrap_or(u64::MAX);
         if read_bytes > limit {
@@ -58,26 +58,26 @@ pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext
 }
 
 /// Returns the names and sizes of the regular files, sorted by name.
-fn regular_files(folder: &Path) -> Result<Vec<(String, u64)>, FolderError> {
-    let failed = |error: io::Error| FolderError::Folder {
-        folder: folder.to_owned(),
+fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, FolderError> {
+    let dir_error = |error: io::Error| FolderError::Folder {
+        folder: dir.to_owned(),
         reason: os_error(&error),
     };
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let found = entry.metadata().map_err(failed)?;
-        if !found.is_file() {
+    for entry in fs::read_dir(dir).map_err(dir_error)? {
+        let entry = entry.map_err(dir_error)?;
+        let metadata = entry.metadata().map_err(dir_error)?;
+        if !metadata.is_file() {
             continue;
         }
         let name = entry.file_name().into_string();
-        files.push((name.map_err(|_| FolderError::Name(entry.path()))?, found.len()));
+        files.push((name.map_err(|_| FolderError::Name(entry.path()))?, metadata.len()));
         if files.len() > BATCH_MAX {
-            return Err(FolderError::TooMany { folder: folder.to_owned(), count: files.len() });
+            return Err(FolderError::TooMany { folder: dir.to_owned(), count: files.len() });
         }
     }
     if files.is_empty() {
-        return Err(FolderError::Empty(folder.to_owned()));
+        return Err(FolderError::Empty(dir.to_owned()));
     }
     files.sort();
     Ok(files)

@@ -106,7 +106,7 @@ fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
         field: None,
     };
     if text.contains(['=', ',']) && !is_path(text) {
-        words::split(text, '"', |one| one == ',')
+        words::split(text, '"', |c| c == ',')
             .try_for_each(|field| read_field(class, &mut request, field))?;
     } else {
         text.clone_into(&mut request.source);
@@ -211,9 +211,9 @@ mod tests {
     use super::*;
 
     fn request(source: &str, target: &str, mode: u32) -> GrantRequest {
-        let [source, target, own] = [source, target, ""].map(str::to_owned);
-        let uid = own.clone();
-        let gid = own;
+        let [source, target, empty] = [source, target, ""].map(str::to_owned);
+        let uid = empty.clone();
+        let gid = empty;
         let version = String::new();
         let variable = None;
         GrantRequest { source, target, uid, gid, mode, version, variable, field: None }
@@ -324,8 +324,8 @@ mod tests {
     #[test]
     fn duplicate_targets_are_rejected() {
         let [a, b] = [request("a", "x", 0o444), request("b", "x", 0o444)];
-        let apart = request("a", "y", 0o444);
-        assert_eq!(refuse_duplicates(Class::Secret, &[a.clone(), apart]), Ok(()));
+        let distinct = request("a", "y", 0o444);
+        assert_eq!(refuse_duplicates(Class::Secret, &[a.clone(), distinct]), Ok(()));
         let refused = refuse_duplicates(Class::Secret, &[a, b]).unwrap_err();
         assert_eq!(refused.to_string(), "duplicate secret target for b not allowed");
     }

@@ -68,7 +68,7 @@ pub(crate) async fn send<S>(
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let asking = async {
+    let exchange = async {
         let stream = connecting.await.map_err(|error| HttpError::unreachable(&error))?;
         let (head, body) = coffer_http::send(stream, request).await?.into_parts();
         Ok(HttpResponse {
@@ -76,7 +76,7 @@ where
             body: coffer_http::read(body, RESPONSE_BYTES_MAX).await?,
         })
     };
-    timeout(RESPONSE_TIMEOUT, asking).await.unwrap_or(Err(HttpError::TimedOut))
+    timeout(RESPONSE_TIMEOUT, exchange).await.unwrap_or(Err(HttpError::TimedOut))
 }
 
 #[cfg(test)]
@@ -92,24 +92,24 @@ mod tests {
 
     /// Sends a request to a fake server that replies with `bytes`.
     async fn answered(bytes: &str) -> Result<HttpResponse, HttpError> {
-        let (own, mut other) = duplex(1 << 10);
+        let (client, mut server) = duplex(1 << 10);
         let request = Request::get("/x").header("Host", "h").body(String::new()).unwrap();
-        let answering = async {
-            let mut asked = Vec::new();
-            while !asked.ends_with(b"\r\n\r\n") {
-                asked.push(other.read_u8().await.unwrap());
+        let serve = async {
+            let mut received = Vec::new();
+            while !received.ends_with(b"\r\n\r\n") {
+                received.push(server.read_u8().await.unwrap());
             }
-            other.write_all(bytes.as_bytes()).await.unwrap();
-            drop(other);
+            server.write_all(bytes.as_bytes()).await.unwrap();
+            drop(server);
         };
-        tokio::join!(send(async { Ok(own) }, request), answering).0
+        tokio::join!(send(async { Ok(client) }, request), serve).0
     }
 
     #[tokio::test]
     async fn incomplete_response_is_an_error() {
-        let parts = "HTTP/1.1 404 Not Found\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
-        let answer = answered(parts).await.unwrap();
-        assert_eq!((answer.status.as_u16(), answer.text()), (404, "abc"));
+        let chunked = "HTTP/1.1 404 Not Found\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
+        let response = answered(chunked).await.unwrap();
+        assert_eq!((response.status.as_u16(), response.text()), (404, "abc"));
         for broken in ["", "SSH-2.0\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab"] {
             let error = answered(broken).await.err();
             assert!(matches!(error, Some(HttpError::Broken(_))), "{broken}: {error:?}");

@@ -32,8 +32,8 @@ pub(crate) fn duration(ns: i64) -> String {
 }
 
 /// Formats an age, such as `16 seconds ago`.
-pub(crate) fn age(now_ns: i64, at_ns: i64) -> String {
-    format!("{} ago", duration(now_ns.saturating_sub(at_ns)))
+pub(crate) fn age(now_ns: i64, time_ns: i64) -> String {
+    format!("{} ago", duration(now_ns.saturating_sub(time_ns)))
 }
 
 fn timestamp(ns: i64) -> Timestamp {
@@ -65,17 +65,17 @@ pub(crate) fn pretty_time(ns: i64) -> String {
 /// Formats object counts, such as `1 secret, 2 configs, 0 services, 3 nodes`.
 pub(crate) fn object_counts([secrets, configs, services, nodes]: [u64; 4]) -> String {
     let counts = [(secrets, "secret"), (configs, "config"), (services, "service"), (nodes, "node")];
-    let count = |(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+    let count = |(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     counts.map(count).join(", ")
 }
 
 /// Formats an OS error without its code, such as `no such file or directory`.
 pub(crate) fn os_error(error: &io::Error) -> String {
     let text = error.to_string();
-    let words = text.split(" (os error").next().unwrap_or_default();
-    let mut letters = words.chars();
-    match letters.next() {
-        Some(first) => first.to_lowercase().chain(letters).collect(),
+    let message = text.split(" (os error").next().unwrap_or_default();
+    let mut chars = message.chars();
+    match chars.next() {
+        Some(first) => first.to_lowercase().chain(chars).collect(),
         None => "unknown error".to_owned(),
     }
 }

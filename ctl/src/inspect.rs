@@ -41,8 +41,8 @@ impl InspectFormat {
 fn indented(value: &Value, margin: &str) -> String {
     let inner = format!("{margin}{INDENT}");
     let lines: Vec<String> = match value {
-        Value::Array(items) => {
-            items.iter().map(|item| format!("{inner}{}", indented(item, &inner))).collect()
+        Value::Array(elements) => {
+            elements.iter().map(|element| format!("{inner}{}", indented(element, &inner))).collect()
         }
         Value::Object(fields) => fields
             .iter()
@@ -80,8 +80,8 @@ mod tests {
             ),
             (Some("{{.In.N}}"), "1\n"),
         ] {
-            let shown = InspectFormat::parse(format).and_then(|shape| shape.render(objects()));
-            assert_eq!(shown, Ok(expected.to_owned()), "format {format:?}");
+            let rendered = InspectFormat::parse(format).and_then(|format| format.render(objects()));
+            assert_eq!(rendered, Ok(expected.to_owned()), "format {format:?}");
         }
     }
 

@@ -142,25 +142,25 @@ impl Listing {
     }
 
     fn table(&self, short_ids: bool) -> Vec<Vec<String>> {
-        let is_shown = |(at, column): (usize, &Column)| {
-            let has_content = |row: &Row| row.cells.get(at).is_some_and(|cell| !cell.is_empty());
+        let is_shown = |(index, column): (usize, &Column)| {
+            let has_content = |row: &Row| row.cells.get(index).is_some_and(|cell| !cell.is_empty());
             column.is_shown && (!column.needs_content || self.rows.iter().any(has_content))
         };
         let are_shown: Vec<_> = self.columns.iter().enumerate().map(is_shown).collect();
-        let visible = |cells: Vec<String>| -> Vec<String> {
+        let visible_cells = |cells: Vec<String>| -> Vec<String> {
             let pairs = cells.into_iter().zip(&are_shown);
             pairs.filter(|(_, is_shown)| **is_shown).map(|(cell, _)| cell).collect()
         };
         let header = self.columns.iter().map(|column| column.header.to_owned()).collect();
-        let shown_id = |id: &str| if short_ids { short_id(id) } else { id.to_owned() };
+        let format_id = |id: &str| if short_ids { short_id(id) } else { id.to_owned() };
         let rows = self.rows.iter().map(|row| {
             let mut cells = row.cells.clone();
             if let Some(id) = cells.first_mut() {
-                *id = shown_id(id) + row.mark;
+                *id = format_id(id) + row.mark;
             }
-            visible(cells)
+            visible_cells(cells)
         });
-        std::iter::once(visible(header)).chain(rows).collect()
+        std::iter::once(visible_cells(header)).chain(rows).collect()
     }
 
     fn lines(&self, template: &Template) -> Result<String, TemplateError> {

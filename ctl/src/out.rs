@@ -37,18 +37,18 @@ pub(crate) fn json(value: &impl Serialize) -> io::Result<()> {
 pub(crate) fn progress(text: impl Display) -> io::Result<()> {
     match line(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written,
+        result => result,
     }
 }
 
 /// Runs a read-only command until it finishes or the reader of standard output goes away. Without
 /// this, a command that follows an idle stream would not notice the closed pipe until its next
 /// write.
-pub(crate) async fn while_read<E>(shown: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+pub(crate) async fn while_read<E>(command: impl Future<Output = Result<(), E>>) -> Result<(), E> {
     tokio::select! {
         // Print the available output before checking for a closed pipe.
         biased;
-        shown = shown => shown,
+        result = command => result,
         () = abandoned() => Ok(()),
     }
 }
@@ -61,10 +61,10 @@ async fn abandoned() {
     thread::spawn(move || {
         let stdout = io::stdout();
         // `poll` reports a hangup even if no events are requested.
-        let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
-        let is_ready = rustix::event::poll(&mut polled, None).is_ok();
+        let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
+        let is_ready = rustix::event::poll(&mut poll_fds, None).is_ok();
         // macOS cannot poll some devices, and reports them as invalid although they are open.
-        if is_ready && !polled[0].revents().contains(PollFlags::NVAL) {
+        if is_ready && !poll_fds[0].revents().contains(PollFlags::NVAL) {
             sender.send(()).ok();
         }
     });
@@ -81,19 +81,19 @@ pub(crate) fn text(text: impl Display) -> io::Result<()> {
 }
 
 /// Writes a page without filtering it. `Page` has already removed control characters from its text.
-pub(crate) fn page(to: &mut impl Write, page: &Page) -> io::Result<()> {
-    progress::suspend(|| to.write_all(page.as_str().as_bytes()))
+pub(crate) fn page(writer: &mut impl Write, page: &Page) -> io::Result<()> {
+    progress::suspend(|| writer.write_all(page.as_str().as_bytes()))
 }
 
 /// Writes an error message to standard error. On a terminal, its first line is red.
 pub(crate) fn failure(text: &str) {
-    let mut first = Page::for_stream(&Term::stderr());
-    if first.width().is_none() {
+    let mut headline = Page::for_stream(&Term::stderr());
+    if headline.width().is_none() {
         return error_line(text);
     }
     let mut lines = text.lines();
-    first.line(Tone::Bad, lines.next().unwrap_or_default());
-    page(&mut io::stderr(), &first).ok();
+    headline.line(Tone::Bad, lines.next().unwrap_or_default());
+    page(&mut io::stderr(), &headline).ok();
     lines.for_each(error_line);
 }
 
@@ -115,11 +115,11 @@ pub(crate) fn log_line(to_stderr: bool, prefix: &str, bytes: &[u8]) -> io::Resul
 
 /// Writes unfiltered bytes and a newline to standard output or standard error.
 pub(crate) fn raw_line(to_stderr: bool, prefix: &str, bytes: &[u8]) -> io::Result<()> {
-    let whole = [prefix.as_bytes(), bytes, b"\n"].concat();
+    let line = [prefix.as_bytes(), bytes, b"\n"].concat();
     if to_stderr {
-        io::stderr().lock().write_all(&whole)
+        io::stderr().lock().write_all(&line)
     } else {
-        io::stdout().lock().write_all(&whole)
+        io::stdout().lock().write_all(&line)
     }
 }
 
@@ -134,33 +134,33 @@ pub(crate) fn prompt(text: &str) {
     write(&mut stderr, text).and_then(|()| stderr.flush()).ok();
 }
 
-/// Writes text, replacing control characters if `to` is a terminal. The caller must not hold the
-/// stream's lock: the progress display's thread takes its own lock and then the stream's, so that
-/// could deadlock.
-fn write(to: &mut (impl Write + IsTerminal), text: impl Display) -> io::Result<()> {
-    if to.is_terminal() {
-        let print = || fmt::write(&mut Screen(to), format_args!("{text}"));
+/// Writes text, replacing control characters if `writer` is a terminal. The caller must not hold
+/// the stream's lock: the progress display's thread takes its own lock and then the stream's, so
+/// that could deadlock.
+fn write(writer: &mut (impl Write + IsTerminal), text: impl Display) -> io::Result<()> {
+    if writer.is_terminal() {
+        let print = || fmt::write(&mut Screen(writer), format_args!("{text}"));
         return progress::suspend(print).map_err(io::Error::other);
     }
-    write!(to, "{text}")
+    write!(writer, "{text}")
 }
 
 /// A terminal writer that replaces control and text-direction characters with spaces.
 struct Screen<W>(W);
 
-fn is_harmless(letter: char) -> bool {
-    is_printable(letter) || matches!(letter, '\n' | '\t')
+fn is_harmless(c: char) -> bool {
+    is_printable(c) || matches!(c, '\n' | '\t')
 }
 
 impl<W: Write> fmt::Write for Screen<W> {
     /// Writes the text without copying it, because it may be a secret key and a copy would not be
     /// wiped.
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let is_hidden = |letter| !is_harmless(letter);
+        let is_hidden = |c| !is_harmless(c);
         let write_part = |part: &str| {
-            let shown = part.trim_end_matches(is_hidden);
-            self.0.write_all(shown.as_bytes())?;
-            if shown.len() < part.len() { self.0.write_all(b" ") } else { Ok(()) }
+            let visible = part.trim_end_matches(is_hidden);
+            self.0.write_all(visible.as_bytes())?;
+            if visible.len() < part.len() { self.0.write_all(b" ") } else { Ok(()) }
         };
         text.split_inclusive(is_hidden).try_for_each(write_part).map_err(|_: io::Error| fmt::Error)
     }
@@ -168,23 +168,23 @@ impl<W: Write> fmt::Write for Screen<W> {
 
 /// Removes a line's control sequences, except those that set colors.
 fn keep_only_colors(line: &str) -> String {
-    let harmless = |letter| if is_harmless(letter) { letter } else { ' ' };
+    let sanitize = |c| if is_harmless(c) { c } else { ' ' };
     let mut parts = line.split('\u{1b}');
-    let mut shown: String = parts.next().unwrap_or_default().chars().map(harmless).collect();
+    let mut output: String = parts.next().unwrap_or_default().chars().map(sanitize).collect();
     for part in parts {
-        let numbers = |letter: char| letter.is_ascii_digit() || letter == ';';
-        let code = part.strip_prefix('[').map(|rest| rest.trim_start_matches(numbers));
-        let is_color = code.is_some_and(|end| end.starts_with('m'));
-        shown.push(if is_color { '\u{1b}' } else { ' ' });
-        shown.extend(part.chars().map(harmless));
+        let is_parameter = |c: char| c.is_ascii_digit() || c == ';';
+        let code = part.strip_prefix('[').map(|rest| rest.trim_start_matches(is_parameter));
+        let is_color = code.is_some_and(|rest| rest.starts_with('m'));
+        output.push(if is_color { '\u{1b}' } else { ' ' });
+        output.extend(part.chars().map(sanitize));
     }
     // Reset the colors, since the next line may come from another task.
-    if shown.contains('\u{1b}') { shown + "\u{1b}[0m" } else { shown }
+    if output.contains('\u{1b}') { output + "\u{1b}[0m" } else { output }
 }
 
 /// Replaces line breaks, control characters and text-direction characters with spaces.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|letter| if is_printable(letter) { letter } else { ' ' }).collect()
+    text.chars().map(|c| if is_printable(c) { c } else { ' ' }).collect()
 }
 
 #[cfg(test)]

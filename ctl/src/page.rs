@@ -89,8 +89,8 @@ impl Page {
             None => vec![text],
         };
         self.span(if tone == Tone::Plain { Tone::Heading } else { tone }, label);
-        for (number, line) in lines.iter().enumerate() {
-            self.text += &" ".repeat(if number == 0 { 0 } else { indent });
+        for (index, line) in lines.iter().enumerate() {
+            self.text += &" ".repeat(if index == 0 { 0 } else { indent });
             self.line(tone, line);
         }
     }

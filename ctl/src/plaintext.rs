@@ -53,15 +53,15 @@ impl Plaintext {
                 Class::Secret | Class::Config => Err(ReadError::FileMissing(class)),
             };
         };
-        let shown = path.display().to_string();
+        let file_name = path.display().to_string();
         let value = if path == Path::new("-") {
             Self::read(class, "STDIN", stdin)
         } else {
-            Self::read(class, &shown, || File::open(path))
+            Self::read(class, &file_name, || File::open(path))
         };
         value.map_err(|error| match (class, &error) {
             (Class::Secret, _) | (_, ReadError::TooLarge(_)) => error,
-            (Class::Config, _) => ReadError::Config { file: shown, error: Box::new(error) },
+            (Class::Config, _) => ReadError::Config { file: file_name, error: Box::new(error) },
         })
     }
 
@@ -78,7 +78,7 @@ impl Plaintext {
         };
         // Size the buffer from the file's reported size, which is usually right. The extra byte
         // lets the read detect the end of the file without growing the buffer.
-        let size_hint = source.metadata().map_or(0, |found| found.len().saturating_add(1));
+        let size_hint = source.metadata().map_or(0, |metadata| metadata.len().saturating_add(1));
         let bytes_max = READ_LIMITS * (value_bytes_max(class) + 1);
         match read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max) {
             Ok(bytes) => Self::sized(class, name, bytes),
@@ -131,10 +131,10 @@ impl Plaintext {
     /// Wraps a value taken from a larger document or the environment.
     pub(crate) fn of_bytes(
         class: Class,
-        place: &str,
+        source: &str,
         bytes: Zeroizing<Vec<u8>>,
     ) -> Result<Self, ReadError> {
-        Self::sized(class, place, bytes)
+        Self::sized(class, source, bytes)
     }
 
     /// Returns an empty placeholder for a value that comes from elsewhere, such as a driver.
@@ -243,10 +243,10 @@ mod tests {
         for (length, size_hint) in
             [(0, 0), (0, 1), (5, 0), (5, 3), (5, 5), (5, 6), (5, 100), (9, 10)]
         {
-            let read = read_bounded(source(length), size_hint, 10).unwrap();
-            assert_eq!(read.len(), length, "{length} bytes with size hint {size_hint}");
+            let bytes = read_bounded(source(length), size_hint, 10).unwrap();
+            assert_eq!(bytes.len(), length, "{length} bytes with size hint {size_hint}");
             assert!(
-                read.iter().all(|byte| *byte == 7),
+                bytes.iter().all(|byte| *byte == 7),
                 "{length} bytes with size hint {size_hint}"
             );
         }

@@ -30,18 +30,18 @@ pub(crate) fn create(path: &Path) -> Result<File, WriteError> {
 
 /// Replaces a regular file with a new one. Rejects symlinks and devices.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), WriteError> {
-    let failed = |error: io::Error| WriteError::new(path, &error);
+    let to_error = |error: io::Error| WriteError::new(path, &error);
     match path.symlink_metadata() {
-        Ok(found) if found.is_file() => fs::remove_file(path).map_err(failed)?,
-        Ok(_) => return Err(failed(io::Error::other("it is not a regular file"))),
+        Ok(metadata) if metadata.is_file() => fs::remove_file(path).map_err(to_error)?,
+        Ok(_) => return Err(to_error(io::Error::other("it is not a regular file"))),
         Err(_) => {}
     }
-    create(path)?.write_all(bytes).map_err(failed)
+    create(path)?.write_all(bytes).map_err(to_error)
 }
 
 /// Creates a directory and its parents. If it already exists, restricts its permissions.
 pub(crate) fn create_folder(path: &Path) -> Result<(), WriteError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
+    let result = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    result.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
         .map_err(|error| WriteError::new(path, &error))
 }

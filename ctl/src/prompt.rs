@@ -23,12 +23,12 @@ pub(crate) enum PromptError {
 
 /// Prompts for a secret twice, since a typo in hidden input would go unnoticed.
 pub(crate) fn ask_twice(secret: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    let quiet = QuietTerminal::enter()?;
-    let first = ask(&quiet, &format!("Enter a value for secret {secret} (hidden): "))?;
+    let terminal = QuietTerminal::enter()?;
+    let first = ask(&terminal, &format!("Enter a value for secret {secret} (hidden): "))?;
     if first.is_empty() {
         return Ok(first);
     }
-    let second = ask(&quiet, "Confirm the value: ")?;
+    let second = ask(&terminal, "Confirm the value: ")?;
     if first == second { Ok(first) } else { Err(PromptError::Different) }
 }
 
@@ -40,12 +40,12 @@ pub(crate) fn ask_once(text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
 
 /// Prompts twice for a new backup's passphrase, since a typo would make the backup unrecoverable.
 pub(crate) fn ask_passphrase_twice() -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    let quiet = QuietTerminal::enter()?;
-    let first = ask(&quiet, "Enter the backup passphrase (hidden): ")?;
+    let terminal = QuietTerminal::enter()?;
+    let first = ask(&terminal, "Enter the backup passphrase (hidden): ")?;
     if first.is_empty() {
         return Ok(first);
     }
-    let second = ask(&quiet, "Confirm the passphrase: ")?;
+    let second = ask(&terminal, "Confirm the passphrase: ")?;
     if first == second { Ok(first) } else { Err(PromptError::Different) }
 }
 
@@ -54,9 +54,9 @@ pub(crate) fn ask_passphrase() -> Result<Zeroizing<Vec<u8>>, PromptError> {
     ask(&QuietTerminal::enter()?, "Enter the backup passphrase (hidden): ")
 }
 
-fn ask(quiet: &QuietTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
+fn ask(terminal: &QuietTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     out::prompt(text);
-    let line = read_line(RawStdin(&quiet.stdin));
+    let line = read_line(RawStdin(&terminal.stdin));
     out::prompt("\n");
     line
 }
@@ -80,11 +80,11 @@ struct QuietTerminal {
 impl QuietTerminal {
     fn enter() -> Result<Self, PromptError> {
         let stdin = io::stdin();
-        let terminal = |error: rustix::io::Errno| PromptError::Terminal(error.to_string());
-        let before = tcgetattr(&stdin).map_err(terminal)?;
-        let mut quiet = before.clone();
-        quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-        tcsetattr(&stdin, OptionalActions::Flush, &quiet).map_err(terminal)?;
+        let to_error = |error: rustix::io::Errno| PromptError::Terminal(error.to_string());
+        let before = tcgetattr(&stdin).map_err(to_error)?;
+        let mut settings = before.clone();
+        settings.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
+        tcsetattr(&stdin, OptionalActions::Flush, &settings).map_err(to_error)?;
         Ok(Self { stdin, before })
     }
 }
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn editing_keys_are_applied() {
-        for (typed, expected) in [
+        for (input, expected) in [
             (&b"abc\nrest"[..], Ok(&b"abc"[..])),
             (b"abc\r", Ok(b"abc")),
             (b"abc", Ok(b"abc")),
@@ -150,9 +150,9 @@ mod tests {
             (b"wrong\x15right\n", Ok(b"right")),
             (b"ab\x03c\n", Err(PromptError::Interrupted)),
         ] {
-            let line = read_line(typed);
+            let line = read_line(input);
             let bytes = line.as_ref().map(|line| line.as_slice());
-            assert_eq!(bytes, expected.as_ref().map(|line| *line), "typed {typed:?}");
+            assert_eq!(bytes, expected.as_ref().map(|line| *line), "typed {input:?}");
         }
     }
 

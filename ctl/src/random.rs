@@ -4,9 +4,9 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// Returns `N` random bytes.
 pub(crate) fn bytes<const N: usize>() -> [u8; N] {
-    let mut drawn = [0; N];
-    fill(&mut drawn);
-    drawn
+    let mut buffer = [0; N];
+    fill(&mut buffer);
+    buffer
 }
 
 /// Fills `buffer` with random bytes in place, so that the caller can wipe them.

@@ -56,17 +56,17 @@ impl Session {
     pub(crate) fn generate() -> Result<(Self, KeyDigest), GenerateError> {
         let random = random::source();
         let key = KeyDocument::generate(&random).map_err(|_| GenerateError)?;
-        let signing = SigningKey::parse(key.expose(), &random).map_err(|_| GenerateError)?;
+        let signing_key = SigningKey::parse(key.expose(), &random).map_err(|_| GenerateError)?;
         let now_secs = u64::try_from(clock::now_ns() / human::NS_PER_SEC).unwrap_or(0);
-        let pem = IssueParams { now_secs, serial: random::bytes() }.session(&signing).ok();
+        let pem = IssueParams { now_secs, serial: random::bytes() }.session(&signing_key).ok();
         let certificate = pem.and_then(|pem| pem_to_der(&pem).ok()?.pop()).ok_or(GenerateError)?;
-        Ok((Self { key, certificate }, signing.public_key().digest()))
+        Ok((Self { key, certificate }, signing_key.public_key().digest()))
     }
 
     /// Loads a context's session. Returns `None` if the files are missing or damaged.
     pub(crate) fn load(name: &ContextName) -> Option<Self> {
-        let folder = folder(name).ok()?;
-        let read = |file| plaintext::read_file(&folder.join(file), SESSION_FILE_BYTES_MAX).ok();
+        let dir = folder(name).ok()?;
+        let read = |file| plaintext::read_file(&dir.join(file), SESSION_FILE_BYTES_MAX).ok();
         let key = KeyDocument::from_pem(str::from_utf8(&read(KEY)?).ok()?).ok()?;
         let certificate = pem_to_der(str::from_utf8(&read(CERTIFICATE)?).ok()?).ok()?.pop()?;
         Some(Self { key, certificate })
@@ -74,11 +74,11 @@ impl Session {
 
     /// Saves the session, replacing the previous one.
     pub(crate) fn store(&self, name: &ContextName, docker_ca: &str) -> Result<(), ContextError> {
-        let folder = create_folder(name)?;
+        let dir = create_folder(name)?;
         let certificate = coffer_pki::login::certificate_pem(&self.certificate);
-        private_file::replace(&folder.join(CA), docker_ca.as_bytes())?;
-        private_file::replace(&folder.join(CERTIFICATE), certificate.as_bytes())?;
-        Ok(private_file::replace(&folder.join(KEY), self.key.expose_pem().as_bytes())?)
+        private_file::replace(&dir.join(CA), docker_ca.as_bytes())?;
+        private_file::replace(&dir.join(CERTIFICATE), certificate.as_bytes())?;
+        Ok(private_file::replace(&dir.join(KEY), self.key.expose_pem().as_bytes())?)
     }
 }
 
@@ -96,15 +96,15 @@ pub(crate) fn stored_at(name: &ContextName) -> Option<SystemTime> {
 
 /// Creates the session directory.
 pub(crate) fn create_folder(name: &ContextName) -> Result<PathBuf, ContextError> {
-    let folder = folder(name)?;
-    private_file::create_folder(&folder)?;
-    Ok(folder)
+    let dir = folder(name)?;
+    private_file::create_folder(&dir)?;
+    Ok(dir)
 }
 
 /// Removes the session files, if they exist.
 pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
-    let folder = folder(name)?;
-    for file in [KEY, CERTIFICATE, CA].map(|file| folder.join(file)) {
+    let dir = folder(name)?;
+    for file in [KEY, CERTIFICATE, CA].map(|file| dir.join(file)) {
         match fs::remove_file(&file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(WriteError::new(&file, &error).into());
@@ -113,7 +113,7 @@ pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
         }
     }
     // Leave the directory if it contains other files.
-    fs::remove_dir(folder).ok();
+    fs::remove_dir(dir).ok();
     Ok(())
 }
 

@@ -15,13 +15,13 @@ const GAP: usize = 2;
 pub(crate) fn layout(rows: &[Vec<String>]) -> String {
     let rows = sanitize(rows);
     let widths = widths(&rows, |cell| DOCKER_WIDTH_MIN.max(cell.chars().count() + DOCKER_GAP));
-    let line = |row: &Vec<String>| {
+    let format_row = |row: &Vec<String>| {
         let Some((last, others)) = row.split_last() else { return "\n".to_owned() };
         let padded: Vec<_> =
             others.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
         format!("{}{last}\n", padded.concat())
     };
-    rows.iter().map(line).collect()
+    rows.iter().map(format_row).collect()
 }
 
 /// Appends a table whose first row is the header. All rows must have the same number of cells.
@@ -64,10 +64,10 @@ pub(crate) fn remove_column(rows: &mut [Vec<String>], header: &str) {
 }
 
 fn remove_empty_columns(rows: &mut [Vec<String>]) {
-    let used = widths(rows.get(1..).unwrap_or_default(), str::len);
+    let body_widths = widths(rows.get(1..).unwrap_or_default(), str::len);
     for row in rows {
-        let mut used = used.iter();
-        row.retain(|_| used.next() != Some(&0));
+        let mut widths = body_widths.iter();
+        row.retain(|_| widths.next() != Some(&0));
     }
 }
 
@@ -89,12 +89,12 @@ fn total(widths: &[usize]) -> usize {
 /// Narrows columns until the table fits. Returns `None` if a word would have to be split.
 fn shrink(rows: &[Vec<String>], width: usize) -> Option<Vec<usize>> {
     let minimums = widths(rows, |cell| cell.split(' ').map(measure_text_width).max().unwrap_or(0));
-    let body = widths(&rows[1..], measure_text_width);
+    let body_widths = widths(&rows[1..], measure_text_width);
     let mut widths = widths(rows, measure_text_width);
     while total(&widths) > width {
         // Prefer to narrow a column whose header is wider than its cells. Wrapping the header adds
         // one line, but wrapping the cells can add one line per row.
-        let priority = |&column: &usize| (Some(&widths[column]) > body.get(column), widths[column]);
+        let priority = |&column: &usize| (Some(&widths[column]) > body_widths.get(column), widths[column]);
         let candidates = (0..widths.len()).filter(|&column| widths[column] > minimums[column]);
         let column = candidates.max_by_key(priority)?;
         widths[column] -= 1;
@@ -120,8 +120,8 @@ fn append_row(page: &mut Page, row: &[String], widths: &[usize], tone: impl Fn(u
 
 fn append_list(page: &mut Page, header: &[String], body: &[Vec<String>]) {
     let width = header.iter().map(String::len).max().unwrap_or(0) + GAP;
-    for (number, row) in body.iter().enumerate() {
-        if number > 0 {
+    for (index, row) in body.iter().enumerate() {
+        if index > 0 {
             page.line(Tone::Plain, "");
         }
         for (name, cell) in header.iter().zip(row).filter(|(_, cell)| !cell.is_empty()) {

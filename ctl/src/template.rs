@@ -91,7 +91,7 @@ fn parse_path(text: &str) -> Option<Path> {
         return Some(Path(Vec::new()));
     }
     let is_name = |name: &str| {
-        !name.is_empty() && name.chars().all(|letter| letter.is_alphanumeric() || letter == '_')
+        !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_')
     };
     names.split('.').all(is_name).then(|| Path(names.split('.').map(str::to_owned).collect()))
 }
@@ -147,8 +147,8 @@ fn plain(value: &Value) -> String {
         Value::Bool(flag) => flag.to_string(),
         Value::Number(number) => number.to_string(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => {
-            format!("[{}]", items.iter().map(plain).collect::<Vec<_>>().join(" "))
+        Value::Array(elements) => {
+            format!("[{}]", elements.iter().map(plain).collect::<Vec<_>>().join(" "))
         }
         Value::Object(fields) => {
             let mut pairs: Vec<_> =
@@ -212,8 +212,8 @@ mod tests {
             "{{index .ID}}",
             "{{- .ID}}",
         ] {
-            let refused = matches!(filled(format), Err(TemplateError::Unsupported(_)));
-            assert!(refused, "format {format:?} gave {:?}", filled(format));
+            let is_rejected = matches!(filled(format), Err(TemplateError::Unsupported(_)));
+            assert!(is_rejected, "format {format:?} gave {:?}", filled(format));
         }
     }
 
@@ -224,17 +224,17 @@ mod tests {
 
     #[test]
     fn unknown_field_error_lists_known_fields() {
-        let refused = filled("{{.Version.Number}}").unwrap_err().to_string();
-        assert_eq!(refused, "template: there is no field .Version.Number; try .Index");
-        let refused = filled("{{.ID.Deep}}").unwrap_err().to_string();
-        assert_eq!(refused, "template: there is no field .ID.Deep; try {{json .}}");
+        let message = filled("{{.Version.Number}}").unwrap_err().to_string();
+        assert_eq!(message, "template: there is no field .Version.Number; try .Index");
+        let message = filled("{{.ID.Deep}}").unwrap_err().to_string();
+        assert_eq!(message, "template: there is no field .ID.Deep; try {{json .}}");
     }
 
     #[test]
     fn parse_error_lists_supported_syntax() {
-        let refused = filled("{{if .X}}").unwrap_err().to_string();
+        let message = filled("{{if .X}}").unwrap_err().to_string();
         assert_eq!(
-            refused,
+            message,
             "template parsing error: '{{if .X}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text"
         );
     }

@@ -33,13 +33,13 @@ pub(crate) enum TlsError {
 /// Builds a connector that trusts the certificates in `ca`, or else `SSL_CERT_FILE` or the system
 /// bundle.
 pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
-    let named = ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
-    let system = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
-    let path = named.or_else(system).ok_or(TlsError::NoSystemRoots)?;
+    let explicit_path = ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
+    let system_bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
+    let path = explicit_path.or_else(system_bundle).ok_or(TlsError::NoSystemRoots)?;
     let file = path.display().to_string();
-    let unreadable =
+    let to_error =
         |error: io::Error| TlsError::Read { file: file.clone(), reason: os_error(&error) };
-    connector_from_pem(&fs::read(&path).map_err(unreadable)?, &file)
+    connector_from_pem(&fs::read(&path).map_err(to_error)?, &file)
 }
 
 /// Builds a connector that trusts the certificates in `pem`. `source` identifies them in errors.
@@ -57,8 +57,8 @@ pub(crate) fn connector_from_pem(pem: &[u8], source: &str) -> Result<TlsConnecto
 /// ones.
 fn roots(pem: &[u8]) -> Option<RootCertStore> {
     let mut roots = RootCertStore::empty();
-    let found = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
-    let (usable, _) = roots.add_parsable_certificates(found);
+    let certificates = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
+    let (usable, _) = roots.add_parsable_certificates(certificates);
     (usable > 0).then_some(roots)
 }
 

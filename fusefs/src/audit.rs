@@ -66,6 +66,6 @@ pub trait OpenObserver: Send + Sync {
 }
 
 /// Notifies the observer. If it panics, the record counts as lost and the serving thread continues.
-pub(crate) fn notify(opens: &dyn OpenObserver, record: OpenRecord) -> Recorded {
-    catch_unwind(AssertUnwindSafe(|| opens.opened(record))).unwrap_or(Recorded::Lost)
+pub(crate) fn notify(observer: &dyn OpenObserver, record: OpenRecord) -> Recorded {
+    catch_unwind(AssertUnwindSafe(|| observer.opened(record))).unwrap_or(Recorded::Lost)
 }

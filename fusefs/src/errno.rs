@@ -5,8 +5,8 @@ use fuser::Errno;
 use crate::tree::FsError;
 
 /// Returns the error number for the caller's system call.
-pub(crate) fn errno(refusal: FsError) -> Errno {
-    match refusal {
+pub(crate) fn errno(error: FsError) -> Errno {
+    match error {
         FsError::NoEntry => Errno::ENOENT,
         FsError::NameTooLong => Errno::ENAMETOOLONG,
         FsError::NotADirectory => Errno::ENOTDIR,

@@ -43,20 +43,20 @@ pub(crate) fn clone_device(original: &OwnedFd) -> io::Result<OwnedFd> {
 /// that user and group have access, which excludes even root.
 pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    let own = || {
-        let user = rustix::process::geteuid();
-        let group = rustix::process::getegid();
-        (user.as_raw(), group.as_raw())
+    let current_ids = || {
+        let uid = rustix::process::geteuid();
+        let gid = rustix::process::getegid();
+        (uid.as_raw(), gid.as_raw())
     };
-    let (user, group) = owner.unwrap_or_else(own);
-    let user = user.to_string();
-    let group = group.to_string();
+    let (uid, gid) = owner.unwrap_or_else(current_ids);
+    let uid = uid.to_string();
+    let gid = gid.to_string();
     for (key, value) in [
         ("source", "fusefs"),
         ("fd", &device.as_raw_fd().to_string()),
         ("rootmode", "40000"),
-        ("user_id", &user),
-        ("group_id", &group),
+        ("user_id", &uid),
+        ("group_id", &gid),
     ] {
         rustix::mount::fsconfig_set_string(context.as_fd(), key, value)?;
     }
@@ -126,7 +126,7 @@ pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> 
 pub(crate) fn clone_mount(root: &OwnedFd) -> io::Result<OwnedFd> {
     match clone_attached(root) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => attach_and_clone(root),
-        cloned => cloned,
+        result => result,
     }
 }
 
@@ -144,7 +144,7 @@ pub(crate) fn read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOSYS) => {
             remount_and_clone(&tree)
         }
-        closed => closed.map(|()| tree),
+        result => result.map(|()| tree),
     }
 }
 
@@ -152,8 +152,8 @@ pub(crate) fn remount_and_clone(tree: &OwnedFd) -> io::Result<OwnedFd> {
     in_private_namespace(|| {
         attach(tree, "/")?;
         rustix::process::fchdir(tree)?;
-        let inert = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        rustix::mount::mount_remount(".", MountFlags::BIND | MountFlags::RDONLY | inert, c"")?;
+        let restrictions = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        rustix::mount::mount_remount(".", MountFlags::BIND | MountFlags::RDONLY | restrictions, c"")?;
         clone_attached(tree)
     })
 }
@@ -214,20 +214,20 @@ const VERSION: [u32; 2] = [7, 40];
 
 /// Creates a fake device with a queued `FUSE_INIT` that repeats the kernel's original capabilities.
 /// Also returns the other end of the socket pair, which receives the reply.
-pub(crate) fn fake_device(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
+pub(crate) fn fake_device(capabilities: u64) -> io::Result<(OwnedFd, OwnedFd)> {
     let (device, kernel) = socket_pair()?;
-    let offered = offered | INIT_EXT;
-    let low = u32::try_from(offered & u64::from(u32::MAX)).unwrap_or_default();
-    let high = u32::try_from(offered >> 32).unwrap_or_default();
-    let bytes = u32::try_from(HEADER_BYTES + INIT_BYTES).unwrap_or_default();
+    let capabilities = capabilities | INIT_EXT;
+    let low = u32::try_from(capabilities & u64::from(u32::MAX)).unwrap_or_default();
+    let high = u32::try_from(capabilities >> 32).unwrap_or_default();
+    let length = u32::try_from(HEADER_BYTES + INIT_BYTES).unwrap_or_default();
     let mut init_request = Vec::with_capacity(HEADER_BYTES + INIT_BYTES);
-    for number in [bytes, INIT, 1, 0] {
-        init_request.extend_from_slice(&number.to_ne_bytes());
+    for field in [length, INIT, 1, 0] {
+        init_request.extend_from_slice(&field.to_ne_bytes());
     }
     init_request.resize(HEADER_BYTES, 0);
-    let ahead = 128 << 10;
-    for number in [VERSION[0], VERSION[1], ahead, low, high] {
-        init_request.extend_from_slice(&u32::to_ne_bytes(number));
+    let max_readahead = 128 << 10;
+    for field in [VERSION[0], VERSION[1], max_readahead, low, high] {
+        init_request.extend_from_slice(&u32::to_ne_bytes(field));
     }
     init_request.resize(HEADER_BYTES + INIT_BYTES, 0);
     rustix::io::write(&kernel, &init_request)?;
@@ -256,15 +256,15 @@ impl AbortHandle {
         // With an empty mask, the kernel reports the device even for a superblock that this process
         // cannot access. `STATX_DONT_SYNC` stops older kernels from querying the server anyway.
         let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-        let nothing = StatxFlags::empty();
-        let connection = rustix::fs::statx(root, "", flags, nothing)?.stx_dev_minor;
+        let empty_mask = StatxFlags::empty();
+        let connection = rustix::fs::statx(root, "", flags, empty_mask)?.stx_dev_minor;
         let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
         rustix::mount::fsconfig_create(context.as_fd())?;
         let flags = FsMountFlags::FSMOUNT_CLOEXEC;
-        let mounted = rustix::mount::fsmount(context.as_fd(), flags, RESTRICTED)?;
+        let fusectl = rustix::mount::fsmount(context.as_fd(), flags, RESTRICTED)?;
         let path = format!("{connection}/abort");
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-        Ok(Self(rustix::fs::openat(&mounted, path, flags, Mode::empty())?))
+        Ok(Self(rustix::fs::openat(&fusectl, path, flags, Mode::empty())?))
     }
 
     /// Aborts the connection. Does nothing if it is already closed.

@@ -79,8 +79,8 @@ impl FileName {
         if text.len() > NAME_BYTES_MAX {
             return Err(FileNameError::TooLong { bytes: text.len() });
         }
-        if let Some(at) = text.find(char::is_control) {
-            return Err(FileNameError::Control { at });
+        if let Some(offset) = text.find(char::is_control) {
+            return Err(FileNameError::Control { at: offset });
         }
         for part in text.split('/') {
             match part {
@@ -95,7 +95,7 @@ impl FileName {
 
     /// Returns the full path of each parent directory, outermost first.
     pub(crate) fn directories(&self) -> impl Iterator<Item = &str> {
-        self.0.match_indices('/').filter_map(|(at, _)| self.0.get(..at))
+        self.0.match_indices('/').filter_map(|(offset, _)| self.0.get(..offset))
     }
 
     /// Returns the name as a string.
@@ -117,7 +117,7 @@ mod tests {
     // Covers case 3 in docs/attacks.md.
     #[test]
     fn invalid_file_names_are_rejected() {
-        let long = "n".repeat(256);
+        let long_name = "n".repeat(256);
         for (text, expected) in [
             ("token", None),
             (".hidden", None),
@@ -134,7 +134,7 @@ mod tests {
             ("a\0b", Some(FileNameError::Control { at: 1 })),
             ("a\n", Some(FileNameError::Control { at: 1 })),
             ("\u{85}", Some(FileNameError::Control { at: 0 })),
-            (&long, Some(FileNameError::TooLong { bytes: 256 })),
+            (&long_name, Some(FileNameError::TooLong { bytes: 256 })),
         ] {
             let error = FileName::parse(text).err();
             assert_eq!(error, expected, "{text:?}");
@@ -147,9 +147,9 @@ mod tests {
         let id = SubtreeId::from_random([0xab, 1, 2, 3, 4, 5, 6, 0xcd]);
         let segment = id.segment();
         assert_eq!(SubtreeId::of_segment(segment.as_bytes()), Some(id));
-        for other in [segment.to_uppercase(), format!("0{segment}"), "+".repeat(16), String::new()]
+        for alias in [segment.to_uppercase(), format!("0{segment}"), "+".repeat(16), String::new()]
         {
-            assert_eq!(SubtreeId::of_segment(other.as_bytes()), None, "{other:?}");
+            assert_eq!(SubtreeId::of_segment(alias.as_bytes()), None, "{alias:?}");
         }
     }
 }

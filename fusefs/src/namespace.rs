@@ -50,19 +50,19 @@ impl AccessScope {
             Self::Namespace(namespace) => namespace.covers(tid),
             Self::Container(_) if tid == 0 => false,
             Self::Container(id) => fs::read_to_string(format!("/proc/{tid}/cgroup"))
-                .is_ok_and(|groups| is_group_of(id, &groups)),
+                .is_ok_and(|cgroups| is_group_of(id, &cgroups)),
         }
     }
 }
 
 /// Returns whether the contents of a `cgroup` file name the container, as `0::/docker/ID`,
 /// `0::/system.slice/docker-ID.scope`, or a child of either.
-fn is_group_of(container: &str, groups: &str) -> bool {
-    let is_it = |part: &str| {
+fn is_group_of(container: &str, cgroups: &str) -> bool {
+    let is_container = |part: &str| {
         let scope = part.strip_prefix("docker-").and_then(|part| part.strip_suffix(".scope"));
         scope.unwrap_or(part) == container
     };
-    !container.is_empty() && groups.lines().flat_map(|line| line.split('/')).any(is_it)
+    !container.is_empty() && cgroups.lines().flat_map(|line| line.split('/')).any(is_container)
 }
 
 /// A namespace's device and inode numbers, which are unique while the namespace exists.
@@ -116,17 +116,17 @@ impl PidNamespace {
     }
 
     fn covers_ancestor_of(&self, tid: u32) -> io::Result<bool> {
-        let mut line = vec![tid];
-        while line.len() <= ANCESTORS_MAX {
-            let Some(parent) = line.last().map(|child| parent_of(*child)).transpose()? else {
+        let mut ancestry = vec![tid];
+        while ancestry.len() <= ANCESTORS_MAX {
+            let Some(parent) = ancestry.last().map(|child| parent_of(*child)).transpose()? else {
                 return Ok(false);
             };
             if parent == 0 {
                 return Ok(false);
             }
-            line.push(parent);
+            ancestry.push(parent);
             if namespace_of(parent)? == self.identity {
-                return ancestry_is_unchanged(&line);
+                return ancestry_is_unchanged(&ancestry);
             }
         }
         Ok(false)
@@ -143,11 +143,11 @@ fn namespace_of(tid: u32) -> io::Result<Identity> {
     Ok(Identity::from(rustix::fs::stat(format!("/proc/{tid}/ns/pid"))?))
 }
 
-/// Returns whether each process in `line` still has the next one as its parent. Children are
+/// Returns whether each process in `ancestry` still has the next one as its parent. Children are
 /// reparented when their parent dies, so an unchanged chain proves that none of its PIDs was
 /// reused.
-fn ancestry_is_unchanged(line: &[u32]) -> io::Result<bool> {
-    for pair in line.windows(2) {
+fn ancestry_is_unchanged(ancestry: &[u32]) -> io::Result<bool> {
+    for pair in ancestry.windows(2) {
         if let [child, parent] = pair
             && parent_of(*child)? != *parent
         {
@@ -187,22 +187,22 @@ mod tests {
 
     #[test]
     fn process_is_inside_its_own_namespace() {
-        let own = PidNamespace::of(std::process::id()).unwrap();
-        assert!(own.covers(std::process::id()));
-        assert_eq!(own, PidNamespace::of(std::process::id()).unwrap());
+        let namespace = PidNamespace::of(std::process::id()).unwrap();
+        assert!(namespace.covers(std::process::id()));
+        assert_eq!(namespace, PidNamespace::of(std::process::id()).unwrap());
     }
 
     #[test]
     fn invisible_thread_is_outside_the_namespace() {
-        let own = PidNamespace::of(std::process::id()).unwrap();
+        let namespace = PidNamespace::of(std::process::id()).unwrap();
         for tid in [0, u32::MAX] {
-            assert!(!own.covers(tid), "{tid}");
+            assert!(!namespace.covers(tid), "{tid}");
         }
     }
 
     #[test]
     fn container_is_identified_by_its_cgroup() {
-        for (groups, expected) in [
+        for (cgroups, expected) in [
             ("9:name=systemd:/\n0::/docker/0af1\n", true),
             ("0::/system.slice/docker-0af1.scope\n", true),
             ("0::/docker/0af1/inner\n", true),
@@ -210,7 +210,7 @@ mod tests {
             ("0::/docker-0af1\n", false),
             ("0::/\n", false),
         ] {
-            assert_eq!(is_group_of("0af1", groups), expected, "{groups}");
+            assert_eq!(is_group_of("0af1", cgroups), expected, "{cgroups}");
         }
         assert!(!is_group_of("", "0::/\n"));
         assert!(!AccessScope::Container("".into()).covers(std::process::id()));

@@ -153,12 +153,12 @@ mod tests {
 
     #[test]
     fn closed_queue_drains_and_then_returns_none() {
-        let pending = InvalidationQueue::default();
+        let queue = InvalidationQueue::default();
         for number in [3, 2, 3] {
-            pending.add(Ino(number));
+            queue.add(Ino(number));
         }
-        pending.close();
-        let given: Vec<Option<Ino>> = (0..3).map(|_| pending.next()).collect();
-        assert_eq!(given, [Some(Ino(2)), Some(Ino(3)), None]);
+        queue.close();
+        let drained: Vec<Option<Ino>> = (0..3).map(|_| queue.next()).collect();
+        assert_eq!(drained, [Some(Ino(2)), Some(Ino(3)), None]);
     }
 }

@@ -52,7 +52,7 @@ impl Opener {
             let mut parts = [IoSliceMut::new(&mut errno)];
             rustix::net::recvmsg(&*socket, &mut parts, &mut control, RecvFlags::CMSG_CLOEXEC)
         })?;
-        let tree = control.drain().find_map(|part| match part {
+        let tree = control.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut files) => files.next(),
             _ => None,
         });
@@ -67,10 +67,10 @@ fn serve([root, namespace, socket]: [OwnedFd; 3]) {
     let entered = mount::enter(&namespace).map_err(|error| errno_of(&error));
     let mut name = [0; NAME_BYTES_MAX];
     loop {
-        let heard = retry_on_intr(|| rustix::net::recv(&socket, &mut name, RecvFlags::empty()));
+        let received = retry_on_intr(|| rustix::net::recv(&socket, &mut name, RecvFlags::empty()));
         // An empty message means that the other end has closed, because the file system was
         // dropped.
-        let Some(name) = heard.ok().and_then(|(_, length)| name.get(..length)) else { return };
+        let Some(name) = received.ok().and_then(|(_, length)| name.get(..length)) else { return };
         let clone = || entered.map_err(io::Error::from).and_then(|()| mount::subtree(&root, name));
         if name.is_empty() || answer(&socket, clone()).is_err() {
             return;

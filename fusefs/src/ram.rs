@@ -65,18 +65,18 @@ impl RamFiles {
     /// Takes over files created by another process, discarding any revision that it left
     /// unfinished.
     pub fn resume(root: OwnedFd) -> io::Result<Self> {
-        let shown = rustix::fs::readlinkat(&root, SET_DIRECTORY, Vec::new())?;
-        let number = shown.to_str().ok().and_then(|text| text.strip_prefix("..")?.parse().ok());
-        let shown: u64 = number.ok_or(io::ErrorKind::InvalidData)?;
-        let former = (shown.saturating_sub(2 * u64::try_from(FORMER_MAX).unwrap_or(0))..shown)
+        let target = rustix::fs::readlinkat(&root, SET_DIRECTORY, Vec::new())?;
+        let number = target.to_str().ok().and_then(|text| text.strip_prefix("..")?.parse().ok());
+        let current: u64 = number.ok_or(io::ErrorKind::InvalidData)?;
+        let replaced = (current.saturating_sub(2 * u64::try_from(FORMER_MAX).unwrap_or(0))..current)
             .map(|number| (number, Instant::now()))
             .collect();
-        let revisions = Mutex::new(Revisions { shown, former, ..Revisions::default() });
+        let revisions = Mutex::new(Revisions { shown: current, former: replaced, ..Revisions::default() });
         let resumed = Self { root, revisions };
         // Remove the temporary symlink and the unfinished revision. Ignore errors, because they
         // exist only if the previous process was interrupted.
         rustix::fs::unlinkat(&resumed.root, NEXT_SET, AtFlags::empty()).ok();
-        resumed.remove(shown + 1).ok();
+        resumed.remove(current + 1).ok();
         Ok(resumed)
     }
 
@@ -103,18 +103,18 @@ impl RamFiles {
             self.remove(next).ok();
             return Err(error);
         }
-        let before = std::mem::replace(&mut revisions.shown, next);
-        revisions.former.push_back((before, Instant::now()));
-        let is_over = |(_, until): &(u64, Instant)| until.elapsed() > FORMER_RETENTION;
+        let previous = std::mem::replace(&mut revisions.shown, next);
+        revisions.former.push_back((previous, Instant::now()));
+        let is_expired = |(_, replaced_at): &(u64, Instant)| replaced_at.elapsed() > FORMER_RETENTION;
         let bytes = files.iter().map(|file| in_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
-        let most = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
-        while revisions.former.len() > most || revisions.former.front().is_some_and(is_over) {
-            let gone = revisions.former.pop_front();
+        let max_kept = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
+        while revisions.former.len() > max_kept || revisions.former.front().is_some_and(is_expired) {
+            let oldest = revisions.former.pop_front();
             // Count the files that stay in memory because they are open. A revision that is already
             // missing counts as zero.
             revisions.pinned_bytes +=
-                gone.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
+                oldest.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
         }
         self.link(files)
     }
@@ -134,8 +134,8 @@ impl RamFiles {
     /// Descriptors into revisions that were already removed are not affected.
     pub fn empty(&self) {
         let revisions = self.revisions.lock();
-        let former = revisions.former.iter().map(|(number, _)| *number);
-        for number in former.chain([revisions.shown]) {
+        let replaced = revisions.former.iter().map(|(number, _)| *number);
+        for number in replaced.chain([revisions.shown]) {
             // Ignore errors, because the revision may already have been removed.
             self.truncate(number).ok();
         }
@@ -146,8 +146,8 @@ impl RamFiles {
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
         let directory = open_directory(self.root.as_fd(), &name)?;
         // Sorted, so that parents are created before their children.
-        let below: BTreeSet<&str> = files.iter().flat_map(|file| file.name.directories()).collect();
-        for name in below {
+        let subdirs: BTreeSet<&str> = files.iter().flat_map(|file| file.name.directories()).collect();
+        for name in subdirs {
             rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
             rustix::fs::chmodat(&directory, name, DIRECTORY_MODE, AtFlags::empty())?;
         }
@@ -161,11 +161,11 @@ impl RamFiles {
     /// Creates a symlink for each top-level name and removes all others. Each link gets the owner
     /// of the first file under that name.
     fn link(&self, files: &[File]) -> io::Result<()> {
-        let mut before: BTreeSet<String> = names(self.root.as_fd())?;
+        let mut stale: BTreeSet<String> = names(self.root.as_fd())?;
         let mut linked = BTreeSet::new();
         for file in files {
             let name = file.name.directories().next().unwrap_or(file.name.as_str());
-            if !linked.insert(name) || before.remove(name) {
+            if !linked.insert(name) || stale.remove(name) {
                 continue;
             }
             rustix::fs::symlinkat(format!("{SET_DIRECTORY}/{name}"), &self.root, name)?;
@@ -180,7 +180,7 @@ impl RamFiles {
                 flags,
             ))?;
         }
-        for name in before {
+        for name in stale {
             rustix::fs::unlinkat(&self.root, name, AtFlags::empty())?;
         }
         Ok(())
@@ -210,7 +210,7 @@ fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
         // A reader holds a lease on the file, so opening it could block this process for 45
         // seconds. Remove the file instead.
         Err(Errno::WOULDBLOCK) => remove(parent, name).map(drop),
-        opened => Ok(opened.map(drop)?),
+        result => Ok(result.map(drop)?),
     }
 }
 
@@ -240,10 +240,10 @@ fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<usize> {
 fn for_each_in<T>(
     parent: BorrowedFd<'_>,
     name: &str,
-    act: fn(BorrowedFd<'_>, &str) -> io::Result<T>,
+    action: fn(BorrowedFd<'_>, &str) -> io::Result<T>,
 ) -> io::Result<Vec<T>> {
     let directory = open_directory(parent, name)?;
-    names(directory.as_fd())?.iter().map(|name| act(directory.as_fd(), name)).collect()
+    names(directory.as_fd())?.iter().map(|name| action(directory.as_fd(), name)).collect()
 }
 
 fn revision_directory(number: u64) -> String {
@@ -280,7 +280,7 @@ fn writable() -> io::Result<OwnedFd> {
         Ok(context) => context,
         // Older kernels do not support `noswap`, and it is not allowed in a user namespace.
         Err(Errno::INVAL | Errno::PERM) => superblock("ramfs", &[])?,
-        Err(fault) => return Err(fault.into()),
+        Err(errno) => return Err(errno.into()),
     };
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, RESTRICTED)?)
 }
@@ -300,10 +300,10 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
     // Keep the file private until its final owner and mode are set.
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = Mode::RUSR | Mode::WUSR;
-    let opened = rustix::fs::openat(directory, file.name.as_str(), flags, private)?;
+    let fd = rustix::fs::openat(directory, file.name.as_str(), flags, private)?;
     let mut rest = file.content.expose();
     while !rest.is_empty() {
-        let written = rustix::io::retry_on_intr(|| rustix::io::write(&opened, rest))?;
+        let written = rustix::io::retry_on_intr(|| rustix::io::write(&fd, rest))?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
@@ -311,8 +311,8 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
     }
     let owner = Uid::from_raw(file.uid);
     let group = Gid::from_raw(file.gid);
-    ignore_chown_denied(rustix::fs::fchown(&opened, Some(owner), Some(group)))?;
-    rustix::fs::fchmod(&opened, Mode::from_raw_mode(file.mode & 0o777))?;
+    ignore_chown_denied(rustix::fs::fchown(&fd, Some(owner), Some(group)))?;
+    rustix::fs::fchmod(&fd, Mode::from_raw_mode(file.mode & 0o777))?;
     let modified = timespec(file.modified_ns);
     let times = Timestamps { last_access: modified, last_modification: modified };
     rustix::fs::utimensat(directory, file.name.as_str(), &times, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -346,17 +346,17 @@ mod tests {
         let tree = mount::remount_and_clone(&tree).unwrap();
         assert_eq!(rustix::fs::mkdirat(&tree, "new", Mode::RWXU), Err(Errno::ROFS));
         files.replace(&[]).unwrap();
-        let shown = rustix::fs::readlinkat(&tree, SET_DIRECTORY, Vec::new()).unwrap();
-        assert_eq!(shown.to_str(), Ok("..2"));
-        let again = RamFiles::resume(files.root.try_clone().unwrap()).unwrap();
-        again.replace(&[]).unwrap();
-        assert_eq!(again.revisions.lock().shown, 3);
+        let target = rustix::fs::readlinkat(&tree, SET_DIRECTORY, Vec::new()).unwrap();
+        assert_eq!(target.to_str(), Ok("..2"));
+        let resumed = RamFiles::resume(files.root.try_clone().unwrap()).unwrap();
+        resumed.replace(&[]).unwrap();
+        assert_eq!(resumed.revisions.lock().shown, 3);
     }
 
     #[test]
     #[ignore = "needs root: run .ci/run"]
     fn pruned_files_count_as_used_memory_while_still_open() {
-        let content = coffer_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |room| room.fill(1));
+        let content = coffer_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |buffer| buffer.fill(1));
         let content = std::sync::Arc::new(content.unwrap());
         let file = |number: u8| File {
             name: crate::FileName::parse(&number.to_string()).unwrap(),
@@ -370,15 +370,15 @@ mod tests {
             content: std::sync::Arc::clone(&content),
         };
         let files: Vec<_> = (0..8).map(file).collect();
-        let kept = RamFiles::publish(&files).unwrap();
-        (0..3).for_each(|_| kept.replace(&files).unwrap());
-        assert_eq!(kept.revisions.lock().former.len(), 1);
-        assert_eq!(kept.old_bytes(), 0);
+        let ram_files = RamFiles::publish(&files).unwrap();
+        (0..3).for_each(|_| ram_files.replace(&files).unwrap());
+        assert_eq!(ram_files.revisions.lock().former.len(), 1);
+        assert_eq!(ram_files.old_bytes(), 0);
         let open =
-            |name, flags| rustix::fs::openat(&kept.root, name, flags, Mode::empty()).unwrap();
-        let _held = [open("0", OFlags::RDONLY), open("1", OFlags::PATH)];
-        (0..3).for_each(|_| kept.replace(&files).unwrap());
-        assert_eq!(kept.old_bytes(), 2 * content.len());
+            |name, flags| rustix::fs::openat(&ram_files.root, name, flags, Mode::empty()).unwrap();
+        let _open_files = [open("0", OFlags::RDONLY), open("1", OFlags::PATH)];
+        (0..3).for_each(|_| ram_files.replace(&files).unwrap());
+        assert_eq!(ram_files.old_bytes(), 2 * content.len());
     }
 
     #[test]

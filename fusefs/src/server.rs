@@ -89,10 +89,10 @@ impl Server {
     ) -> Self {
         // Start the handle numbers at a value derived from the PID, so that they do not collide
         // with handles that a previous daemon issued and that may still be open.
-        let first = (u64::from(std::process::id()) << 32) | 1;
+        let first_handle = (u64::from(std::process::id()) << 32) | 1;
         let listings = Mutex::default();
-        let handles_given = AtomicU64::new(first);
-        Self { gate, handshake, watches, single_subtree, listings, handles_given }
+        let next_handle = AtomicU64::new(first_handle);
+        Self { gate, handshake, watches, single_subtree, listings, handles_given: next_handle }
     }
 
     fn fresh_handle(&self) -> u64 {
@@ -112,22 +112,22 @@ impl Server {
         let change_state = self.gate.watch(Caller::of(request), ino)?;
         Some(change_state.and_then(|change_state| {
             let handle = self.fresh_handle();
-            let has_room = self.watches.open(handle, change_state.subtree, change_state.changes);
-            if has_room { Ok(handle) } else { Err(FsError::TooManyOpen) }
+            let is_registered = self.watches.open(handle, change_state.subtree, change_state.changes);
+            if is_registered { Ok(handle) } else { Err(FsError::TooManyOpen) }
         }))
     }
 
     /// Returns the text for a read of `..events`, or `None` if `ino` is a different node.
     fn read_events(&self, ino: Ino, handle: u64, offset: u64) -> Option<Arc<str>> {
         let (change_state, _) = self.gate.tree().change_count(ino)?;
-        let now = || {
+        let snapshot = || {
             let tree = self.gate.tree();
             let changes = tree
                 .change_count(ino)
                 .map_or(change_state.changes, |(change_state, _)| change_state.changes);
             (changes, tree.versions(change_state.subtree))
         };
-        Some(self.watches.read(handle, change_state.subtree, offset, now))
+        Some(self.watches.read(handle, change_state.subtree, offset, snapshot))
     }
 
     fn find(&self, request: &Request, parent: Ino, name: &OsStr) -> Result<LookupResult, FsError> {
@@ -145,8 +145,8 @@ impl Server {
         self.gate.tree().subtree_named(name.as_bytes())
     }
 
-    fn entry_ttl(&self, found: &LookupResult) -> Duration {
-        if !found.cacheable {
+    fn entry_ttl(&self, entry: &LookupResult) -> Duration {
+        if !entry.cacheable {
             Duration::ZERO
         } else if self.handshake.forgets_names.load(Ordering::Relaxed) {
             CACHE_TTL
@@ -158,10 +158,10 @@ impl Server {
     /// Returns the snapshot taken when the directory was opened, or the current listing if a
     /// previous daemon opened it.
     fn listed(&self, ino: Ino, handle: FileHandle) -> Result<Arc<Listing>, FsError> {
-        let (now, _) = self.gate.tree().listing(ino)?;
+        let (current, _) = self.gate.tree().listing(ino)?;
         let listings = self.listings.lock();
-        let given = listings.get(&handle.0).filter(|(of, _)| *of == ino);
-        Ok(given.map_or(now, |(_, listing)| Arc::clone(listing)))
+        let snapshot = listings.get(&handle.0).filter(|(dir_ino, _)| *dir_ino == ino);
+        Ok(snapshot.map_or(current, |(_, listing)| Arc::clone(listing)))
     }
 }
 
@@ -170,10 +170,10 @@ impl Filesystem for Server {
         self.handshake.offered.store(config.capabilities().bits(), Ordering::Relaxed);
         // All of these flags are optional. Older kernels cannot disable opening by file handle, but
         // such an open is an ordinary request and still goes through the access check.
-        let wanted_flags = InitFlags::FUSE_NO_EXPORT_SUPPORT
+        let desired_flags = InitFlags::FUSE_NO_EXPORT_SUPPORT
             | InitFlags::FUSE_PARALLEL_DIROPS
             | InitFlags::FUSE_HAS_RESEND;
-        let granted = config.capabilities() & wanted_flags;
+        let granted = config.capabilities() & desired_flags;
         config.add_capabilities(granted).map_err(|_| io::ErrorKind::Unsupported.into())
     }
 
@@ -183,15 +183,15 @@ impl Filesystem for Server {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match self.find(request, self.node(parent), name) {
-            Ok(found) => reply.entry_with_ttls(
+            Ok(entry) => reply.entry_with_ttls(
                 &CACHE_TTL,
-                &self.entry_ttl(&found),
-                &attr(&found.attributes),
+                &self.entry_ttl(&entry),
+                &attr(&entry.attributes),
                 GENERATION,
             ),
             // The kernel does not cache a plain error, so a name that is added later is visible
             // immediately.
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -200,23 +200,23 @@ impl Filesystem for Server {
         let attributes = self.gate.tree().attributes(ino);
         match attributes {
             Ok(attributes) => reply.attr(&CACHE_TTL, &attr(&attributes)),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let ino = Ino(ino.0);
-        let opened = if flags.acc_mode() != OpenAccMode::O_RDONLY {
+        let result = if flags.acc_mode() != OpenAccMode::O_RDONLY {
             Err(FsError::ReadOnly)
-        } else if let Some(watched) = self.watch(request, ino) {
-            watched
+        } else if let Some(watch_result) = self.watch(request, ino) {
+            watch_result
         } else {
             // The node ID already identifies the version, so no file handle is needed.
             self.gate.open(Caller::of(request), ino).map(|()| 0)
         };
-        match opened {
+        match result {
             Ok(handle) => reply.opened(FileHandle(handle), OPEN_FLAGS),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -232,18 +232,18 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         if let Some(text) = self.read_events(Ino(ino.0), handle.0, offset) {
-            let from = usize::try_from(offset).unwrap_or(usize::MAX).min(text.len());
-            let until = from.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
-            let part = text.as_bytes().get(from..until.min(text.len()));
+            let start = usize::try_from(offset).unwrap_or(usize::MAX).min(text.len());
+            let end = start.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
+            let part = text.as_bytes().get(start..end.min(text.len()));
             return reply.data(part.unwrap_or_default());
         }
         // An ordinary `read` call includes a lock owner. A read that fills the page cache for a
         // private mapping does not.
         let is_for_pages = lock_owner.is_none();
-        let part = self.gate.tree().read(Ino(ino.0), offset, size, is_for_pages);
-        match part {
-            Ok((content, part)) => reply.data(content.expose().get(part).unwrap_or_default()),
-            Err(refusal) => reply.error(errno(refusal)),
+        let result = self.gate.tree().read(Ino(ino.0), offset, size, is_for_pages);
+        match result {
+            Ok((content, range)) => reply.data(content.expose().get(range).unwrap_or_default()),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -276,7 +276,7 @@ impl Filesystem for Server {
                 self.listings.lock().insert(handle, (ino, listing));
                 reply.opened(FileHandle(handle), FopenFlags::empty());
             }
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -290,16 +290,16 @@ impl Filesystem for Server {
     ) {
         let listing = match self.listed(self.node(ino), handle) {
             Ok(listing) => listing,
-            Err(refusal) => return reply.error(errno(refusal)),
+            Err(error) => return reply.error(errno(error)),
         };
         let dots = [".", ".."].map(|name| (ino, FileType::Directory, name));
         let files = listing.iter().map(|entry| {
             let kind = if entry.is_directory { FileType::Directory } else { FileType::RegularFile };
             (INodeNo(entry.ino.0), kind, &*entry.name)
         });
-        let skipped = usize::try_from(offset).unwrap_or(usize::MAX);
-        for (next, (ino, kind, name)) in (1..).zip(dots.into_iter().chain(files)).skip(skipped) {
-            if reply.add(ino, next, kind, name) {
+        let skip_count = usize::try_from(offset).unwrap_or(usize::MAX);
+        for (next_offset, (ino, kind, name)) in (1..).zip(dots.into_iter().chain(files)).skip(skip_count) {
+            if reply.add(ino, next_offset, kind, name) {
                 break;
             }
         }
@@ -320,10 +320,10 @@ impl Filesystem for Server {
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let ino = self.node(ino);
-        let room = self.gate.tree().usage(ino);
-        let blocks = room.bytes.div_ceil(u64::from(BLOCK_BYTES));
+        let usage = self.gate.tree().usage(ino);
+        let blocks = usage.bytes.div_ceil(u64::from(BLOCK_BYTES));
         let name_max = u32::try_from(NAME_BYTES_MAX).unwrap_or(u32::MAX);
-        reply.statfs(blocks, 0, 0, room.files, 0, BLOCK_BYTES, name_max, BLOCK_BYTES);
+        reply.statfs(blocks, 0, 0, usage.files, 0, BLOCK_BYTES, name_max, BLOCK_BYTES);
     }
 
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -357,7 +357,7 @@ impl Filesystem for Server {
         let ino = Ino(ino.0);
         // Register the waiter before checking for changes, so that a concurrent change wakes it.
         if flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY) {
-            let report = |all: &[u64]| self.gate.waiting(all);
+            let report = |waiters: &[u64]| self.gate.waiting(waiters);
             self.watches.wait(handle.0, waiter.handle().0, report);
         }
         let change_state = self.gate.tree().change_count(ino);

@@ -148,13 +148,13 @@ impl FileSystem {
     /// the published files.
     pub fn resume(
         options: Options,
-        left: SavedFileSystem,
+        saved: SavedFileSystem,
         published: Vec<PublishedSubtree>,
     ) -> Result<Self, StartError> {
         let mut tree = Tree::new(NodeIds::new(options.key));
-        for PublishedSubtree { id, files, former, namespace } in published {
-            if let Some(former) = former {
-                tree.publish(id, former)?;
+        for PublishedSubtree { id, files, former: previous_files, namespace } in published {
+            if let Some(previous_files) = previous_files {
+                tree.publish(id, previous_files)?;
                 tree.hold_open(id);
                 // Discard the returned `Change`, because the kernel's cache is invalidated later.
                 tree.replace(id, files)?;
@@ -168,21 +168,21 @@ impl FileSystem {
         let parts = ServerParts::of(tree, &options);
         // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
         // so perform it on a fake device.
-        let (fake, kernel) = mount::fake_device(left.offered).map_err(StartError::Device)?;
-        let session = perform_handshake(parts.server(), fake, options.threads)?;
-        let switched = if can_resend(left.offered) {
+        let (fake_device, kernel) = mount::fake_device(saved.offered).map_err(StartError::Device)?;
+        let session = perform_handshake(parts.server(), fake_device, options.threads)?;
+        let switched = if can_resend(saved.offered) {
             // Switch to the real device and ask the kernel to resend pending requests. This must
             // happen before serving starts, or a request could be answered twice.
-            replace_file(session.as_fd(), left.device.as_fd())
-                .and_then(|()| mount::notify(&left.device, mount::NOTIFY_RESEND, &[]))
+            replace_file(session.as_fd(), saved.device.as_fd())
+                .and_then(|()| mount::notify(&saved.device, mount::NOTIFY_RESEND, &[]))
         } else {
-            serve_on_clone(&session, &left.device)
+            serve_on_clone(&session, &saved.device)
         };
         switched.map_err(StartError::Device)?;
         drop(kernel);
-        let resumed = Self::serve(session, parts, left.device, left.root, left.namespace)?;
+        let resumed = Self::serve(session, parts, saved.device, saved.root, saved.namespace)?;
         // Wake all waiters, since they may have missed a change.
-        left.waiters.into_iter().for_each(|waiter| resumed.kernel.wake(waiter));
+        saved.waiters.into_iter().for_each(|waiter| resumed.kernel.wake(waiter));
         Ok(resumed)
     }
 
@@ -193,28 +193,28 @@ impl FileSystem {
         root: OwnedFd,
         namespace: Option<OwnedFd>,
     ) -> Result<Self, StartError> {
-        let ServerParts { gate, pending, handshake, watches, alone } = parts;
+        let ServerParts { gate, pending: invalidations, handshake, watches, alone: single_subtree } = parts;
         let kernel = Arc::new(
             KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
         );
         handshake.forgets_names.store(kernel.forget_names().is_ok(), Ordering::Relaxed);
         let session = session.spawn().map_err(StartError::Thread)?;
         let abort_handle = Arc::new(AbortHandle::of(&root));
-        start_notifier(Arc::clone(&kernel), Arc::clone(&pending), Arc::clone(&abort_handle))
+        start_notifier(Arc::clone(&kernel), Arc::clone(&invalidations), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
-        let shared = alone.is_none().then(|| share(&root, namespace)).transpose()?;
-        let offered = handshake.offered.load(Ordering::Relaxed);
+        let shared = single_subtree.is_none().then(|| share(&root, namespace)).transpose()?;
+        let capabilities = handshake.offered.load(Ordering::Relaxed);
         Ok(Self {
             gate,
-            pending,
+            pending: invalidations,
             watches,
-            alone,
+            alone: single_subtree,
             kernel,
             root,
             shared,
             abort_handle,
             session,
-            offered,
+            offered: capabilities,
         })
     }
 
@@ -237,14 +237,14 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Allows only the processes in `inside` to open the subtree's files. Until this is called, all
+    /// Allows only the processes in `scope` to open the subtree's files. Until this is called, all
     /// opens are denied.
     pub fn admit(
         &self,
         id: SubtreeId,
-        inside: impl Into<AccessScope>,
+        scope: impl Into<AccessScope>,
     ) -> Result<(), NoSuchSubtree> {
-        self.gate.tree_mut().admit(id, inside)
+        self.gate.tree_mut().admit(id, scope)
     }
 
     /// Revokes one version of a secret in a subtree, including for open descriptors.
@@ -321,25 +321,25 @@ impl FileSystem {
         self.apply_change(None, Tree::clear);
         match self.abort_handle.as_ref() {
             Ok(abort_handle) => abort_handle.abort().map_err(StopError::Abort)?,
-            Err(fault) => return Err(StopError::Abort(fault.kind().into())),
+            Err(error) => return Err(StopError::Abort(error.kind().into())),
         }
         self.session.join().map_err(StopError::Thread)
     }
 
-    fn apply_change(&self, of: Option<SubtreeId>, change: impl FnOnce(&mut Tree) -> Change) {
+    fn apply_change(&self, subtree: Option<SubtreeId>, change: impl FnOnce(&mut Tree) -> Change) {
         let change = change(&mut self.gate.tree_mut());
         // The tree's lock must be released by now, because the kernel may need a reply to another
         // request before it can process the notification.
-        self.notify_change(&change, of);
+        self.notify_change(&change, subtree);
     }
 
     /// Notifies the kernel of a change and wakes any pollers.
-    fn notify_change(&self, change: &Change, of: Option<SubtreeId>) {
+    fn notify_change(&self, change: &Change, subtree: Option<SubtreeId>) {
         self.kernel.notify_change(change);
         if self.alone.is_some() {
             self.kernel.forget_attributes(ROOT);
         }
-        self.watches.waiters(of).into_iter().for_each(|waiter| self.kernel.wake(waiter));
+        self.watches.waiters(subtree).into_iter().for_each(|waiter| self.kernel.wake(waiter));
     }
 }
 
@@ -354,13 +354,13 @@ struct ServerParts {
 
 impl ServerParts {
     fn of(tree: Tree, options: &Options) -> Self {
-        let pending = Arc::<InvalidationQueue>::default();
+        let invalidations = Arc::<InvalidationQueue>::default();
         Self {
-            gate: Arc::new(Gate::new(tree, Arc::clone(&options.opens), Arc::clone(&pending))),
-            pending,
+            gate: Arc::new(Gate::new(tree, Arc::clone(&options.opens), Arc::clone(&invalidations))),
+            pending: invalidations,
             handshake: Arc::default(),
             watches: Arc::default(),
-            alone: options.alone.map(|alone| alone.id),
+            alone: options.alone.map(|owner| owner.id),
         }
     }
 
@@ -380,8 +380,8 @@ fn perform_handshake(
         .map_err(StartError::Handshake)
 }
 
-fn can_resend(offered: u64) -> bool {
-    InitFlags::from_bits_retain(offered).contains(InitFlags::FUSE_HAS_RESEND)
+fn can_resend(capabilities: u64) -> bool {
+    InitFlags::from_bits_retain(capabilities).contains(InitFlags::FUSE_HAS_RESEND)
 }
 
 /// Moves a session to a clone of the device, so that in-flight requests fail if this process dies.
@@ -407,11 +407,11 @@ fn config(threads: NonZeroUsize) -> Config {
 /// Starts the thread that drops pages after files are closed. It exits when the server threads do.
 fn start_notifier(
     kernel: Arc<KernelNotifier>,
-    pending: Arc<InvalidationQueue>,
+    invalidations: Arc<InvalidationQueue>,
     abort_handle: Arc<io::Result<AbortHandle>>,
 ) -> io::Result<()> {
     let run = move || {
-        while let Some(ino) = pending.next() {
+        while let Some(ino) = invalidations.next() {
             kernel.forget_pages(&[ino]);
         }
         // The server has stopped. If its threads failed, our copy of the device would block readers
@@ -448,7 +448,7 @@ mod tests {
     /// Returns the number of the system call that each thread of this process is in.
     fn calls() -> Vec<String> {
         let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
-        let calls = threads.filter_map(|one| fs::read_to_string(one.path().join("syscall")).ok());
+        let calls = threads.filter_map(|thread| fs::read_to_string(thread.path().join("syscall")).ok());
         calls.filter_map(|call| Some(call.split(' ').next()?.trim().to_owned())).collect()
     }
 
@@ -464,11 +464,11 @@ mod tests {
     fn hang() {
         let threads = NonZeroUsize::MIN;
         let options = Options { key: [1; 16], threads, opens: Arc::new(AcceptAll), alone: None };
-        let files = FileSystem::start(options).unwrap();
+        let file_system = FileSystem::start(options).unwrap();
         // Hold the lock so that the server blocks.
-        let tree = files.gate.tree_mut();
+        let tree = file_system.gate.tree_mut();
         thread::scope(|scope| {
-            scope.spawn(|| files.shared.as_ref().unwrap().1.open("any"));
+            scope.spawn(|| file_system.shared.as_ref().unwrap().1.open("any"));
             while !is_lookup_in_flight() {}
             rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).unwrap();
         });

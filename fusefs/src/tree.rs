@@ -369,7 +369,7 @@ impl Tree {
 
     /// Returns a node's attributes for `stat`.
     pub(crate) fn attributes(&self, ino: Ino) -> Result<Attributes, FsError> {
-        let of_directory = |modified_ns, mode| Attributes {
+        let dir_attributes = |modified_ns, mode| Attributes {
             ino,
             is_directory: true,
             subdirectories: 0,
@@ -380,16 +380,16 @@ impl Tree {
             modified_ns,
         };
         if ino == ROOT {
-            return Ok(of_directory(0, 0o555));
+            return Ok(dir_attributes(0, 0o555));
         }
         if let Some(directory) = self.directories.get(&ino) {
             let subdirectories = directory.listing.directories().count();
             let subdirectories = u32::try_from(subdirectories).unwrap_or(u32::MAX);
-            return Ok(Attributes { subdirectories, ..of_directory(directory.modified_ns, 0o555) });
+            return Ok(Attributes { subdirectories, ..dir_attributes(directory.modified_ns, 0o555) });
         }
         if self.events.contains_key(&ino) {
             // As with files in `/proc`, the size is unknown until the file is read.
-            return Ok(Attributes { is_directory: false, ..of_directory(0, 0o444) });
+            return Ok(Attributes { is_directory: false, ..dir_attributes(0, 0o444) });
         }
         match self.leaves.get(&ino) {
             Some(leaf) => leaf.attributes(ino).ok_or(FsError::Stale),
@@ -427,13 +427,13 @@ impl Tree {
 
     fn summary(&self, id: SubtreeId) -> Option<&Summary> {
         Some(self.subtrees.get(&id)?.summary.get_or_init(|| {
-            let shown = self.shown(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
-            let sorted: BTreeMap<_, _> = shown.collect();
-            let line = |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
+            let files = self.shown(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
+            let sorted: BTreeMap<_, _> = files.collect();
+            let to_line = |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
             Summary {
                 files: u64::try_from(sorted.len()).unwrap_or(u64::MAX),
                 bytes: self.shown(id).map(Leaf::size).fold(0, u64::saturating_add),
-                versions: sorted.into_iter().map(line).collect::<String>().into(),
+                versions: sorted.into_iter().map(to_line).collect::<String>().into(),
             }
         }))
     }
@@ -444,26 +444,26 @@ impl Tree {
     }
 
     /// Returns the given directories and all their subdirectories, recursively.
-    fn directories_below(&self, outermost: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
-        let mut all: Vec<Ino> = outermost.into_iter().collect();
+    fn directories_below(&self, roots: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
+        let mut directories: Vec<Ino> = roots.into_iter().collect();
         let mut next = 0;
-        while let Some(ino) = all.get(next).copied() {
-            all.extend(self.directories.get(&ino).iter().flat_map(|one| one.listing.directories()));
+        while let Some(ino) = directories.get(next).copied() {
+            directories.extend(self.directories.get(&ino).iter().flat_map(|directory| directory.listing.directories()));
             next += 1;
         }
-        all
+        directories
     }
 
     /// Returns all files under the given directories, recursively.
-    fn files_below(&self, outermost: impl IntoIterator<Item = Ino>) -> impl Iterator<Item = Ino> {
-        let all = self.directories_below(outermost).into_iter();
-        all.filter_map(|ino| self.directories.get(&ino)).flat_map(|one| one.listing.files())
+    fn files_below(&self, roots: impl IntoIterator<Item = Ino>) -> impl Iterator<Item = Ino> {
+        let directories = self.directories_below(roots).into_iter();
+        directories.filter_map(|ino| self.directories.get(&ino)).flat_map(|directory| directory.listing.files())
     }
 
     /// Returns the information needed to authorize an open. A superseded node is stale unless it is
     /// pinned for the caller, so the kernel repeats the lookup and opens the new version.
-    pub(crate) fn open_target(&self, ino: Ino, is_held: bool) -> Result<OpenTarget, FsError> {
-        let leaf = self.openable(ino, is_held)?;
+    pub(crate) fn open_target(&self, ino: Ino, is_pinned: bool) -> Result<OpenTarget, FsError> {
+        let leaf = self.openable(ino, is_pinned)?;
         let subtree = self.subtrees.get(&leaf.subtree).ok_or(FsError::Stale)?;
         Ok(OpenTarget {
             subtree: leaf.subtree,
@@ -474,14 +474,14 @@ impl Tree {
         })
     }
 
-    fn openable(&self, ino: Ino, is_held: bool) -> Result<&Leaf, FsError> {
+    fn openable(&self, ino: Ino, is_pinned: bool) -> Result<&Leaf, FsError> {
         if ino == ROOT || self.directories.contains_key(&ino) {
             return Err(FsError::IsADirectory);
         }
         let leaf = self.leaves.get(&ino).ok_or(FsError::Stale)?;
         match leaf.state {
             LeafState::Current(_) => Ok(leaf),
-            LeafState::Superseded(..) if is_held => Ok(leaf),
+            LeafState::Superseded(..) if is_pinned => Ok(leaf),
             LeafState::Superseded(..) | LeafState::Revoked => Err(FsError::Stale),
         }
     }
@@ -541,9 +541,9 @@ impl Tree {
             leaf.is_paged.store(true, Ordering::Relaxed);
         }
         let len = content.len();
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(len);
-        let until = from.saturating_add(usize::try_from(size).unwrap_or(usize::MAX)).min(len);
-        Ok((Arc::clone(content), from..until))
+        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(len);
+        let end = start.saturating_add(usize::try_from(size).unwrap_or(usize::MAX)).min(len);
+        Ok((Arc::clone(content), start..end))
     }
 
     /// Returns the value of an extended attribute as text.
@@ -562,8 +562,8 @@ impl Tree {
 
     /// Returns the NUL-terminated names of the extended attributes.
     pub(crate) fn attribute_names(&self, ino: Ino) -> Result<Vec<u8>, FsError> {
-        let has_none = self.attributes(ino)?.is_directory || self.events.contains_key(&ino);
-        let names: &[&[u8]] = if has_none { &[] } else { &[ATTRIBUTE_ID, ATTRIBUTE_VERSION] };
+        let has_no_xattrs = self.attributes(ino)?.is_directory || self.events.contains_key(&ino);
+        let names: &[&[u8]] = if has_no_xattrs { &[] } else { &[ATTRIBUTE_ID, ATTRIBUTE_VERSION] };
         Ok(names.iter().flat_map(|name| [*name, b"\0"]).flatten().copied().collect())
     }
 

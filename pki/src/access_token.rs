@@ -30,19 +30,19 @@ impl AccessToken {
     pub fn new(entropy: &[u8; ENTROPY_BYTES]) -> Self {
         let mut text = Zeroizing::new(String::with_capacity(TOKEN_BYTES));
         text.push_str(PREFIX);
-        text.extend(entropy.as_chunks().0.iter().map(|four| digit(u32::from_le_bytes(*four))));
-        let check = check_digits(text.get(PREFIX.len()..).unwrap_or_default());
-        text.push_str(&check);
+        text.extend(entropy.as_chunks().0.iter().map(|chunk| digit(u32::from_le_bytes(*chunk))));
+        let checksum = check_digits(text.get(PREFIX.len()..).unwrap_or_default());
+        text.push_str(&checksum);
         Self(text)
     }
 
     /// Parses a token, which must have no surrounding text.
     pub fn parse(text: &str) -> Result<Self, AccessTokenError> {
         let parts = text.strip_prefix(PREFIX).and_then(|rest| rest.split_at_checked(RANDOM_DIGITS));
-        let whole = parts.filter(|(random, check)| {
-            random.bytes().all(|byte| DIGITS.contains(&byte)) && *check == check_digits(random)
+        let valid_parts = parts.filter(|(random, checksum)| {
+            random.bytes().all(|byte| DIGITS.contains(&byte)) && *checksum == check_digits(random)
         });
-        whole.map(|_| Self(Zeroizing::new(text.to_owned()))).ok_or(AccessTokenError)
+        valid_parts.map(|_| Self(Zeroizing::new(text.to_owned()))).ok_or(AccessTokenError)
     }
 
     /// Returns the token's text, for sending it or displaying it once.
@@ -58,8 +58,8 @@ impl AccessToken {
 }
 
 fn digit(number: u32) -> char {
-    let at = usize::try_from(number % 62).unwrap_or_default();
-    DIGITS.get(at).copied().map_or('0', char::from)
+    let index = usize::try_from(number % 62).unwrap_or_default();
+    DIGITS.get(index).copied().map_or('0', char::from)
 }
 
 fn check_digits(random: &str) -> String {
@@ -85,17 +85,17 @@ mod tests {
     #[test]
     fn token_round_trips_and_detects_typos() {
         assert_eq!(crc32("123456789"), 0xcbf4_3926);
-        let made = AccessToken::new(&std::array::from_fn(|at| u8::try_from(at).unwrap()));
-        let text = made.expose();
+        let token = AccessToken::new(&std::array::from_fn(|index| u8::try_from(index).unwrap()));
+        let text = token.expose();
         assert_eq!(text.len(), TOKEN_BYTES);
-        assert_eq!(AccessToken::parse(text).unwrap().digest(), made.digest());
-        for at in 0..TOKEN_BYTES {
-            let mut wrong = text.as_bytes().to_vec();
-            wrong[at] = if wrong[at] == b'a' { b'b' } else { b'a' };
-            assert!(AccessToken::parse(str::from_utf8(&wrong).unwrap()).is_err(), "{at}");
+        assert_eq!(AccessToken::parse(text).unwrap().digest(), token.digest());
+        for index in 0..TOKEN_BYTES {
+            let mut mistyped = text.as_bytes().to_vec();
+            mistyped[index] = if mistyped[index] == b'a' { b'b' } else { b'a' };
+            assert!(AccessToken::parse(str::from_utf8(&mistyped).unwrap()).is_err(), "{index}");
         }
-        for wrong in ["", PREFIX, &format!("{text}0"), text.get(..TOKEN_BYTES - 1).unwrap()] {
-            assert!(AccessToken::parse(wrong).is_err());
+        for invalid in ["", PREFIX, &format!("{text}0"), text.get(..TOKEN_BYTES - 1).unwrap()] {
+            assert!(AccessToken::parse(invalid).is_err());
         }
     }
 }

@@ -52,9 +52,9 @@ fn as_bytes(value: &Value) -> Option<Vec<u8>> {
     decode_url(value.as_str()?)
 }
 
-fn parse_object(what: &str, bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
+fn parse_object(description: &str, bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
     json::object(bytes)
-        .ok_or_else(|| malformed(format!("{what} must be a JSON object without duplicate keys")))
+        .ok_or_else(|| malformed(format!("{description} must be a JSON object without duplicate keys")))
 }
 
 fn malformed(detail: impl Into<String>) -> Problem {

@@ -135,15 +135,15 @@ impl SignatureScheme {
     pub(crate) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
         let [_, _, _, _, ecdsa @ ..] = ECDSA_WITH;
         let [_, _, _, _, rsa @ ..] = RSA_WITH;
-        let name = algorithm.algorithm.as_bytes();
-        if let Some(last) = name.strip_prefix(&ecdsa) {
+        let oid = algorithm.algorithm.as_bytes();
+        if let Some(last) = oid.strip_prefix(&ecdsa) {
             return match last {
                 [2] if algorithm.parameters.is_none() => Some(Self::Ecdsa(Hash::Sha256)),
                 [3] if algorithm.parameters.is_none() => Some(Self::Ecdsa(Hash::Sha384)),
                 _ => None,
             };
         }
-        match name.strip_prefix(&rsa)? {
+        match oid.strip_prefix(&rsa)? {
             [11] => Some(Self::Rsa(Hash::Sha256)),
             [12] => Some(Self::Rsa(Hash::Sha384)),
             [13] => Some(Self::Rsa(Hash::Sha512)),
@@ -163,10 +163,10 @@ impl SignatureScheme {
         }
     }
 
-    /// Returns whether `whole` contains exactly the signed data, the algorithm and the signature,
+    /// Returns whether `der` contains exactly the signed data, the algorithm and the signature,
     /// all canonically encoded. The parser accepts other encodings of the algorithm and the
     /// signature, and neither field is signed.
-    pub(crate) fn is_canonical(self, whole: &[u8], signed: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn is_canonical(self, der: &[u8], signed: &[u8], signature: &[u8]) -> bool {
         // Add one for the bit string's unused-bits byte.
         let length = u16::try_from(signature.len()).ok().and_then(|bytes| bytes.checked_add(1));
         let Some([high, low]) = length.map(u16::to_be_bytes) else { return false };
@@ -176,7 +176,7 @@ impl SignatureScheme {
             _ => vec![0x82, high, low],
         };
         let tail = [&self.der()[..], &[3], &length, &[0], signature].concat();
-        let head = whole.strip_suffix(tail.as_slice()).and_then(|rest| rest.strip_suffix(signed));
+        let head = der.strip_suffix(tail.as_slice()).and_then(|rest| rest.strip_suffix(signed));
         head.is_some_and(|head| head.first() == Some(&0x30))
     }
 }

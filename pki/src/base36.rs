@@ -6,9 +6,9 @@ const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 pub(crate) fn format(number: &[u8], width: usize) -> String {
     let mut number = number.to_vec();
     let mut digits = vec![b'0'; width];
-    for place in digits.iter_mut().rev() {
+    for slot in digits.iter_mut().rev() {
         let digit = divide(&mut number);
-        *place = DIGITS.get(usize::from(digit)).copied().unwrap_or(b'0');
+        *slot = DIGITS.get(usize::from(digit)).copied().unwrap_or(b'0');
     }
     number.fill(0);
     digits.into_iter().map(char::from).collect()
@@ -19,12 +19,12 @@ pub(crate) fn format(number: &[u8], width: usize) -> String {
 pub(crate) fn parse<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut number = [0_u8; N];
     for byte in text.bytes() {
-        let digit = DIGITS.iter().position(|known| *known == byte)?;
+        let digit = DIGITS.iter().position(|digit| *digit == byte)?;
         let mut carry = u16::try_from(digit).ok()?;
-        for place in number.iter_mut().rev() {
+        for output_byte in number.iter_mut().rev() {
             // The value is at most 255 * 36 + 255, so it cannot overflow.
-            let value = u16::from(*place).wrapping_mul(36).wrapping_add(carry);
-            *place = u8::try_from(value & 0xff).ok()?;
+            let value = u16::from(*output_byte).wrapping_mul(36).wrapping_add(carry);
+            *output_byte = u8::try_from(value & 0xff).ok()?;
             carry = value.wrapping_shr(8);
         }
         if carry != 0 {
@@ -36,13 +36,13 @@ pub(crate) fn parse<const N: usize>(text: &str) -> Option<[u8; N]> {
 
 /// Divides a big-endian number by 36 in place, and returns the remainder.
 fn divide(number: &mut [u8]) -> u8 {
-    let mut rest = 0_u16;
+    let mut remainder = 0_u16;
     for byte in number {
-        let value = rest.wrapping_shl(8) | u16::from(*byte);
+        let value = remainder.wrapping_shl(8) | u16::from(*byte);
         *byte = u8::try_from(value.wrapping_div(36)).unwrap_or(u8::MAX);
-        rest = value.wrapping_rem(36);
+        remainder = value.wrapping_rem(36);
     }
-    u8::try_from(rest).unwrap_or_default()
+    u8::try_from(remainder).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -54,9 +54,9 @@ pub(crate) struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate with a P-256 key, as used by nodes.
     pub(crate) fn read(der: &'a [u8]) -> Result<Self, CertificateError> {
-        let read = Self::read_any(der)?;
-        match read.key {
-            AuthorityKey::P256(_) => Ok(read),
+        let certificate = Self::read_any(der)?;
+        match certificate.key {
+            AuthorityKey::P256(_) => Ok(certificate),
             AuthorityKey::P384(_) | AuthorityKey::Rsa(_) => {
                 Err(CertificateError::Key(PublicKeyError))
             }
@@ -72,11 +72,11 @@ impl<'a> Certificate<'a> {
             return Err(CertificateError::Malformed);
         };
         // The outer algorithm field is not signed, so it must match the inner one.
-        let is_whole = rest.is_empty()
+        let is_well_formed = rest.is_empty()
             && parsed.version == X509Version::V3
             && parsed.signature_algorithm == parsed.tbs_certificate.signature
             && parsed.signature_value.unused_bits == 0;
-        if !is_whole {
+        if !is_well_formed {
             return Err(CertificateError::Malformed);
         }
         if !is_serial(parsed.raw_serial()) {
@@ -95,9 +95,9 @@ impl<'a> Certificate<'a> {
         }) {
             return Err(CertificateError::Extension);
         }
-        let moment = |secs: i64| u64::try_from(secs).map_err(|_| CertificateError::Dates);
-        let not_before_secs = moment(parsed.validity().not_before.timestamp())?;
-        let not_after_secs = moment(parsed.validity().not_after.timestamp())?;
+        let to_secs = |secs: i64| u64::try_from(secs).map_err(|_| CertificateError::Dates);
+        let not_before_secs = to_secs(parsed.validity().not_before.timestamp())?;
+        let not_after_secs = to_secs(parsed.validity().not_after.timestamp())?;
         if not_after_secs < not_before_secs {
             return Err(CertificateError::Dates);
         }

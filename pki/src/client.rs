@@ -29,7 +29,7 @@ impl Holder {
     /// Creates a holder from a name and serial number. Line breaks, terminal controls and text
     /// direction controls are removed from the name.
     pub fn new(name: &str, serial: &[u8]) -> Self {
-        let name = name.chars().filter(|letter| is_printable(*letter)).take(NAME_CHARS_MAX);
+        let name = name.chars().filter(|c| is_printable(*c)).take(NAME_CHARS_MAX);
         let serial = serial.iter().copied().skip_while(|byte| *byte == 0).take(SERIAL_BYTES);
         let mut serial: Vec<u8> = serial.collect();
         if serial.is_empty() {
@@ -56,11 +56,11 @@ impl Holder {
 
 /// Returns whether a character is safe to display. Control, invisible and text direction characters
 /// are not.
-pub fn is_printable(letter: char) -> bool {
-    !letter.is_control()
-        && !matches!(letter, '\u{ad}' | '\u{61c}' | '\u{feff}' | '\u{200b}'..='\u{200f}')
-        && !matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
-        && !matches!(letter, '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
+pub fn is_printable(c: char) -> bool {
+    !c.is_control()
+        && !matches!(c, '\u{ad}' | '\u{61c}' | '\u{feff}' | '\u{200b}'..='\u{200f}')
+        && !matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
+        && !matches!(c, '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
 /// The fields extracted from a client certificate.
@@ -95,13 +95,13 @@ impl ClientCertificate {
 
 /// Returns the common name, or else the first subject alternative name.
 fn name_of(certificate: &X509Certificate<'_>) -> String {
-    let common = certificate.subject().iter_common_name().find_map(|name| name.as_str().ok());
-    if let Some(common) = common.filter(|name| !name.trim().is_empty()) {
-        return common.to_owned();
+    let common_name = certificate.subject().iter_common_name().find_map(|name| name.as_str().ok());
+    if let Some(common_name) = common_name.filter(|name| !name.trim().is_empty()) {
+        return common_name.to_owned();
     }
-    let others = certificate.subject_alternative_name().ok().flatten();
-    let mut others = others.iter().flat_map(|names| &names.value.general_names);
-    others.find_map(text_of).unwrap_or_default()
+    let alt_names = certificate.subject_alternative_name().ok().flatten();
+    let mut alt_names = alt_names.iter().flat_map(|names| &names.value.general_names);
+    alt_names.find_map(text_of).unwrap_or_default()
 }
 
 fn text_of(name: &GeneralName<'_>) -> Option<String> {
@@ -134,10 +134,10 @@ mod tests {
         ClientCertificate::read(params.self_signed(&key).unwrap().der()).unwrap()
     }
 
-    fn named(params: &mut CertificateParams, common: Option<&str>, others: Vec<SanType>) {
-        params.subject_alt_names = others;
-        if let Some(common) = common {
-            params.distinguished_name.push(DnType::CommonName, common);
+    fn named(params: &mut CertificateParams, common_name: Option<&str>, alt_names: Vec<SanType>) {
+        params.subject_alt_names = alt_names;
+        if let Some(common_name) = common_name {
+            params.distinguished_name.push(DnType::CommonName, common_name);
         }
     }
 
@@ -145,15 +145,15 @@ mod tests {
     fn holder_name_is_common_name_or_first_san() {
         let dns = || SanType::DnsName("laptop.example".try_into().unwrap());
         let ip = || SanType::IpAddress("10.0.0.7".parse().unwrap());
-        for (common, others, expected) in [
+        for (common_name, alt_names, expected) in [
             (Some("laptop"), vec![dns()], "laptop"),
             (None, vec![dns(), ip()], "laptop.example"),
             (Some(" "), vec![ip()], "10.0.0.7"),
             (None, vec![], ""),
         ] {
-            let holder = read(|params| named(params, common, others)).holder;
-            let found = (holder.name(), holder.serial_text());
-            assert_eq!(found, (expected, "4A3F".to_owned()), "{common:?}");
+            let holder = read(|params| named(params, common_name, alt_names)).holder;
+            let actual = (holder.name(), holder.serial_text());
+            assert_eq!(actual, (expected, "4A3F".to_owned()), "{common_name:?}");
         }
     }
 
@@ -176,10 +176,10 @@ mod tests {
 
     #[test]
     fn extended_key_usage_is_detected() {
-        let client = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        assert!(read(|params| params.extended_key_usages = client).has_purpose);
-        let silent = read(|_| {});
-        assert!(!silent.has_purpose && !silent.is_of_node);
+        let usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        assert!(read(|params| params.extended_key_usages = usages).has_purpose);
+        let without_usage = read(|_| {});
+        assert!(!without_usage.has_purpose && !without_usage.is_of_node);
         let node = ClientCertificate::read(&Root::new().forge(|_| {})).unwrap();
         assert!(node.has_purpose && node.is_of_node);
     }

@@ -70,18 +70,18 @@ pub fn issue_crl(
         clippy::arithmetic_side_effects,
         reason = "the timestamp is clamped before the addition"
     )]
-    let moment = |secs: u64| {
+    let to_time = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
     };
     let revoked = plan.revoked.iter().map(|revoked| RevokedCertParams {
         serial_number: SerialNumber::from_slice(revoked.serial),
-        revocation_time: moment(revoked.at_secs),
+        revocation_time: to_time(revoked.at_secs),
         reason_code: Some(RevocationReason::CessationOfOperation),
         invalidity_date: None,
     });
     let params = CertificateRevocationListParams {
-        this_update: moment(plan.now_secs),
-        next_update: moment(expiry_secs),
+        this_update: to_time(plan.now_secs),
+        next_update: to_time(expiry_secs),
         crl_number: SerialNumber::from(plan.number),
         issuing_distribution_point: None,
         revoked_certs: revoked.collect(),
@@ -117,21 +117,21 @@ mod tests {
             serials.iter().map(|serial| CrlEntry { serial, at_secs: NOW + 5 }).collect();
         for revoked in [&revoked[..], &[]] {
             let der = list(&root, &CrlPlan { now_secs: NOW + DAY, number: 300, revoked });
-            let (rest, read) = CertificateRevocationList::from_der(&der).unwrap();
+            let (rest, crl) = CertificateRevocationList::from_der(&der).unwrap();
             assert!(rest.is_empty());
-            let named: Vec<_> =
-                read.iter_revoked_certificates().map(|one| one.raw_serial().to_vec()).collect();
+            let listed_serials: Vec<_> =
+                crl.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec()).collect();
             let expected: Vec<_> = revoked.iter().map(|revoked| revoked.serial.to_vec()).collect();
-            assert_eq!(named, expected);
-            let end = i64::try_from(NOW + DAY + CRL_LIFETIME_SECS).unwrap();
-            assert_eq!(read.next_update().unwrap().timestamp(), end);
-            assert_eq!(read.crl_number().unwrap().to_string(), "300");
+            assert_eq!(listed_serials, expected);
+            let next_update = i64::try_from(NOW + DAY + CRL_LIFETIME_SECS).unwrap();
+            assert_eq!(crl.next_update().unwrap().timestamp(), next_update);
+            assert_eq!(crl.crl_number().unwrap().to_string(), "300");
             let root_der = only(&root.pem);
             let issuer = Certificate::read(&root_der).unwrap();
-            assert_eq!(read.issuer().as_raw(), issuer.parsed.subject().as_raw());
-            let signed = read.tbs_cert_list.as_ref();
-            let scheme = crate::authority::SignatureScheme::of(&read.signature_algorithm).unwrap();
-            assert!(issuer.key.signed(scheme, signed, &read.signature_value.data));
+            assert_eq!(crl.issuer().as_raw(), issuer.parsed.subject().as_raw());
+            let signed = crl.tbs_cert_list.as_ref();
+            let scheme = crate::authority::SignatureScheme::of(&crl.signature_algorithm).unwrap();
+            assert!(issuer.key.signed(scheme, signed, &crl.signature_value.data));
         }
     }
 
@@ -140,10 +140,10 @@ mod tests {
         let root = Root::new();
         let plan = CrlPlan { now_secs: ROOT_END - DAY, number: 1, revoked: &[] };
         let der = list(&root, &plan);
-        let (_, read) = CertificateRevocationList::from_der(&der).unwrap();
-        assert_eq!(read.next_update().unwrap().timestamp(), i64::try_from(ROOT_END).unwrap());
-        let late = CrlPlan { now_secs: ROOT_END + 1, ..plan.clone() };
-        assert!(matches!(issue_crl(&late, &root.pem, &root.key), Err(CrlError::RootDates)));
+        let (_, crl) = CertificateRevocationList::from_der(&der).unwrap();
+        assert_eq!(crl.next_update().unwrap().timestamp(), i64::try_from(ROOT_END).unwrap());
+        let late_plan = CrlPlan { now_secs: ROOT_END + 1, ..plan.clone() };
+        assert!(matches!(issue_crl(&late_plan, &root.pem, &root.key), Err(CrlError::RootDates)));
         assert!(matches!(issue_crl(&plan, &root.pem, &new_key()), Err(CrlError::RootKey)));
         assert!(matches!(issue_crl(&plan, "", &root.key), Err(CrlError::RootPem(_))));
     }

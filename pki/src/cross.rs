@@ -56,7 +56,7 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let subject = Certificate::read_authority(&subject_der).map_err(CrossError::Root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(CrossError::Root)?;
     for root in [&subject, &issuer] {
-        root.check_validity(plan.now_secs).map_err(|out| match out {
+        root.check_validity(plan.now_secs).map_err(|error| match error {
             ValidityError::Early { secs } => CrossError::NotYetValid { secs },
             ValidityError::Late { secs } => CrossError::Expired { secs },
         })?;
@@ -79,12 +79,12 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
     let signer = signer.map_err(CrossError::Make)?;
-    let made = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;
+    let certificate = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;
     // Check that the names are unchanged. rcgen decodes and re-encodes them, which alters some
     // names.
-    let cross = Certificate::read_authority(made.der()).map_err(|_| CrossError::Name)?;
-    let is_same = cross.parsed.subject().as_raw() == subject.parsed.subject().as_raw();
-    if is_same && cross.names_issuer(&issuer) { Ok(made.pem()) } else { Err(CrossError::Name) }
+    let cross = Certificate::read_authority(certificate.der()).map_err(|_| CrossError::Name)?;
+    let is_same_subject = cross.parsed.subject().as_raw() == subject.parsed.subject().as_raw();
+    if is_same_subject && cross.names_issuer(&issuer) { Ok(certificate.pem()) } else { Err(CrossError::Name) }
 }
 
 /// Returns parameters that reproduce a root certificate, or `None` if its name cannot be encoded.
@@ -133,18 +133,18 @@ mod tests {
         let new = Root::of(2, NOW + 30 * DAY);
         let now = NOW + 40 * DAY;
         for (subject, issuer) in [(&new, &old), (&old, &new)] {
-            let made = cross(subject, issuer, now).unwrap();
+            let cross_cert = cross(subject, issuer, now).unwrap();
             let root = fixture::only(&subject.pem);
-            let made = fixture::only(&made);
-            let above = fixture::only(&issuer.pem);
-            let [made, root, above] =
-                [&made, &root, &above].map(|der| Certificate::read_authority(der).unwrap());
-            assert_eq!(made.parsed.subject().as_raw(), root.parsed.subject().as_raw());
-            assert_eq!(made.key, root.key);
-            assert!(made.names_issuer(&above) && made.is_signed_by(&above));
-            assert_eq!((made.not_before_secs, made.not_after_secs), (now - HOUR, ROOT_END));
-            assert_ne!(made.parsed.raw_serial(), root.parsed.raw_serial());
-            let limit = made.parsed.basic_constraints().unwrap().unwrap().value.path_len_constraint;
+            let cross_cert = fixture::only(&cross_cert);
+            let issuer_cert = fixture::only(&issuer.pem);
+            let [cross_cert, root, issuer_cert] =
+                [&cross_cert, &root, &issuer_cert].map(|der| Certificate::read_authority(der).unwrap());
+            assert_eq!(cross_cert.parsed.subject().as_raw(), root.parsed.subject().as_raw());
+            assert_eq!(cross_cert.key, root.key);
+            assert!(cross_cert.names_issuer(&issuer_cert) && cross_cert.is_signed_by(&issuer_cert));
+            assert_eq!((cross_cert.not_before_secs, cross_cert.not_after_secs), (now - HOUR, ROOT_END));
+            assert_ne!(cross_cert.parsed.raw_serial(), root.parsed.raw_serial());
+            let limit = cross_cert.parsed.basic_constraints().unwrap().unwrap().value.path_len_constraint;
             assert_eq!(limit, None, "several verifiers would reject a path length constraint");
         }
     }
@@ -154,17 +154,17 @@ mod tests {
         let old = Root::of(1, NOW);
         let new = Root::of(2, NOW + 30 * DAY);
         let now = NOW + 30 * DAY;
-        let refused = |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
-        let mixed = |pem: &Root, key: Root| Root { pem: pem.pem.clone(), key: key.key };
-        assert_eq!(refused(&new, &old, ROOT_END + 1), "root certificate expired 1 s ago");
-        let early = refused(&new, &old, now - HOUR - 1);
-        assert_eq!(early, "root certificate is not valid for another 1 s");
-        let other = refused(&new, &mixed(&old, Root::of(3, NOW)), now);
-        assert_eq!(other, "signing key does not match the issuing root certificate");
-        assert_eq!(refused(&old, &old, now), "both root certificates have the same key");
-        let named = Root { pem: old.forged_twin(), key: fixture::new_key() };
-        assert_eq!(refused(&named, &old, now), "both root certificates have the same subject");
-        let two = Root { pem: [new.pem.as_str(), &old.pem].concat(), key: fixture::new_key() };
-        assert_eq!(refused(&two, &old, now), "expected one root certificate, found 2");
+        let error_for = |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
+        let mismatched = |pem_root: &Root, key_root: Root| Root { pem: pem_root.pem.clone(), key: key_root.key };
+        assert_eq!(error_for(&new, &old, ROOT_END + 1), "root certificate expired 1 s ago");
+        let too_early = error_for(&new, &old, now - HOUR - 1);
+        assert_eq!(too_early, "root certificate is not valid for another 1 s");
+        let wrong_key = error_for(&new, &mismatched(&old, Root::of(3, NOW)), now);
+        assert_eq!(wrong_key, "signing key does not match the issuing root certificate");
+        assert_eq!(error_for(&old, &old, now), "both root certificates have the same key");
+        let same_name = Root { pem: old.forged_twin(), key: fixture::new_key() };
+        assert_eq!(error_for(&same_name, &old, now), "both root certificates have the same subject");
+        let two_roots = Root { pem: [new.pem.as_str(), &old.pem].concat(), key: fixture::new_key() };
+        assert_eq!(error_for(&two_roots, &old, now), "expected one root certificate, found 2");
     }
 }

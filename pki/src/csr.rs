@@ -49,10 +49,10 @@ pub struct KeyAndCsr {
 impl KeyAndCsr {
     /// Generates a key and its CSR.
     pub fn generate(random: &dyn SecureRandom) -> Result<Self, CreateCsrError> {
-        let unmade = |_| CreateCsrError(rcgen::Error::RingUnspecified);
-        let document = KeyDocument::generate(random).map_err(unmade)?;
+        let to_error = |_| CreateCsrError(rcgen::Error::RingUnspecified);
+        let document = KeyDocument::generate(random).map_err(to_error)?;
         let (public, request) = {
-            let key = SigningKey::parse(document.expose(), random).map_err(unmade)?;
+            let key = SigningKey::parse(document.expose(), random).map_err(to_error)?;
             (key.public_key(), make(&key)?)
         };
         Ok(Self { key: document, public, request })
@@ -70,8 +70,8 @@ pub fn read(bytes: &[u8]) -> Result<PublicKey, CsrError> {
     }
     let text = std::str::from_utf8(bytes).map_err(|_| CsrError::Malformed)?;
     match pem::blocks(text, KIND).map_err(CsrError::Pem)?.as_slice() {
-        [one] => read_der(one),
-        several => Err(CsrError::Count { count: several.len() }),
+        [der] => read_der(der),
+        blocks => Err(CsrError::Count { count: blocks.len() }),
     }
 }
 
@@ -79,19 +79,19 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
     let Ok((rest, request)) = X509CertificationRequest::from_der(der) else {
         return Err(CsrError::Malformed);
     };
-    let about = &request.certification_request_info;
+    let info = &request.certification_request_info;
     let signature = &request.signature_value;
     // PKCS #10 version 1 is encoded as 0.
-    if !rest.is_empty() || about.version.0 != 0 || signature.unused_bits != 0 {
+    if !rest.is_empty() || info.version.0 != 0 || signature.unused_bits != 0 {
         return Err(CsrError::Malformed);
     }
-    let key = PublicKey::from_der(about.subject_pki.raw).map_err(CsrError::Key)?;
+    let key = PublicKey::from_der(info.subject_pki.raw).map_err(CsrError::Key)?;
     let scheme = SignatureScheme::of(&request.signature_algorithm).ok_or(CsrError::Algorithm)?;
-    if !scheme.is_canonical(der, about.raw, &signature.data) {
+    if !scheme.is_canonical(der, info.raw, &signature.data) {
         return Err(CsrError::Malformed);
     }
     // Verifying the signature also rejects keys that are not on the curve.
-    let is_signed = AuthorityKey::from(key).signed(scheme, about.raw, &signature.data);
+    let is_signed = AuthorityKey::from(key).signed(scheme, info.raw, &signature.data);
     if is_signed { Ok(key) } else { Err(CsrError::Signature) }
 }
 

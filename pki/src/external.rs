@@ -78,17 +78,17 @@ pub enum CaResponseError {
 }
 
 /// Builds the JSON signing request around the node's CSR, which may be PEM or DER.
-pub fn sign_request(wanted: &RequestedIdentity<'_>, request: &[u8]) -> String {
+pub fn sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> String {
     let request = match std::str::from_utf8(request) {
         Ok(text) if text.starts_with("-----") => text.to_owned(),
         Ok(_) | Err(_) => pem::format("CERTIFICATE REQUEST", request),
     };
     json!({
-        "hosts": wanted.role.names(wanted.node),
+        "hosts": requested.role.names(requested.node),
         "certificate_request": request,
         "subject": {
-            "CN": wanted.node,
-            "names": [{ "OU": wanted.role.ou(), "O": wanted.cluster }],
+            "CN": requested.node,
+            "names": [{ "OU": requested.role.ou(), "O": requested.cluster }],
         },
         "profile": "",
         "crl_override": "",
@@ -106,44 +106,44 @@ pub fn cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Op
     let mut names = serde_json::Map::new();
     for attribute in root.parsed.subject().iter_attributes() {
         let oid = attribute.attr_type().to_id_string();
-        let (_, word) = NAMES.into_iter().find(|(known, _)| *known == oid)?;
+        let (_, field) = NAMES.into_iter().find(|(known_oid, _)| *known_oid == oid)?;
         let text = Value::from(attribute.as_str().ok()?);
-        let place = if word == COMMON_NAME { &mut subject } else { &mut names };
-        place.insert(word.to_owned(), text);
+        let target = if field == COMMON_NAME { &mut subject } else { &mut names };
+        target.insert(field.to_owned(), text);
     }
     subject.insert("names".to_owned(), json!([names]));
     let mut params = cross::params_like(&root)?;
     params.is_ca = IsCa::NoCa;
     params.key_usages.clear();
     let request = params.serialize_request(subject_key).ok()?.pem().ok()?;
-    let authority = json!({ "id": "2.5.29.19", "critical": true, "value": "30030101ff" });
-    let asked = json!({
+    let ca_extension = json!({ "id": "2.5.29.19", "critical": true, "value": "30030101ff" });
+    let body = json!({
         "hosts": [],
         "certificate_request": request,
         "subject": subject,
         "profile": "CA",
         "crl_override": "",
         "label": "",
-        "extensions": [authority],
+        "extensions": [ca_extension],
     });
-    Some(asked.to_string())
+    Some(body.to_string())
 }
 
 /// Extracts the cross certificate from a response as one PEM block, after checking that it matches
 /// `subject_pem` and was signed by `issuer_pem`.
 pub fn parse_cross_response(
-    answer: &[u8],
+    response: &[u8],
     subject_pem: &str,
     issuer_pem: &str,
     now_secs: u64,
 ) -> Result<String, CaResponseError> {
-    let of_root = |error| CaResponseError::Certificate(IdentityError::Root(error));
-    let cross_der = certificate_in(answer)?;
+    let root_error = |error| CaResponseError::Certificate(IdentityError::Root(error));
+    let cross_der = certificate_in(response)?;
     let subject_der = only(subject_pem)?;
     let issuer_der = only(issuer_pem)?;
-    let cross = Certificate::read_authority(&cross_der).map_err(of_root)?;
-    let subject = Certificate::read_authority(&subject_der).map_err(of_root)?;
-    let issuer = Certificate::read_authority(&issuer_der).map_err(of_root)?;
+    let cross = Certificate::read_authority(&cross_der).map_err(root_error)?;
+    let subject = Certificate::read_authority(&subject_der).map_err(root_error)?;
+    let issuer = Certificate::read_authority(&issuer_der).map_err(root_error)?;
     if cross.key != subject.key {
         return Err(CaResponseError::Key);
     }
@@ -161,9 +161,9 @@ pub fn parse_cross_response(
 }
 
 fn only(pem: &str) -> Result<Vec<u8>, CaResponseError> {
-    let mut all = pem::pem_to_der(pem).map_err(CaResponseError::Pem)?;
-    match (all.pop(), all.len()) {
-        (Some(only), 0) => Ok(only),
+    let mut certificates = pem::pem_to_der(pem).map_err(CaResponseError::Pem)?;
+    match (certificates.pop(), certificates.len()) {
+        (Some(der), 0) => Ok(der),
         (_, others) => Err(CaResponseError::Count { count: others.saturating_add(1) }),
     }
 }
@@ -171,24 +171,24 @@ fn only(pem: &str) -> Result<Vec<u8>, CaResponseError> {
 /// Extracts the certificate from a response as one PEM block, after checking that it matches the
 /// request, was signed by this root, and would be trusted by every node.
 pub fn parse_response(
-    answer: &[u8],
-    wanted: &RequestedIdentity<'_>,
-    public: &PublicKey,
+    response: &[u8],
+    requested: &RequestedIdentity<'_>,
+    public_key: &PublicKey,
     root_pem: &str,
     now_secs: u64,
 ) -> Result<String, CaResponseError> {
-    let der = certificate_in(answer)?;
+    let der = certificate_in(response)?;
     let claim = identity::verify_chain(&[&der], root_pem, now_secs)
         .map_err(CaResponseError::Certificate)?;
-    if claim.key != public.digest() {
+    if claim.key != public_key.digest() {
         return Err(CaResponseError::Key);
     }
-    if (claim.cluster.as_str(), claim.node.as_str()) != (wanted.cluster, wanted.node)
-        || claim.role != wanted.role
+    if (claim.cluster.as_str(), claim.node.as_str()) != (requested.cluster, requested.node)
+        || claim.role != requested.role
     {
         return Err(CaResponseError::Subject);
     }
-    if !has_names(&der, &wanted.role.names(wanted.node)) {
+    if !has_names(&der, &requested.role.names(requested.node)) {
         return Err(CaResponseError::Names);
     }
     let left_secs = claim.not_after_secs.saturating_sub(now_secs);
@@ -202,17 +202,17 @@ pub fn parse_response(
 }
 
 /// Returns the only certificate in a response, as DER.
-fn certificate_in(answer: &[u8]) -> Result<Vec<u8>, CaResponseError> {
-    let answer: Value = serde_json::from_slice(answer).map_err(|_| CaResponseError::Form)?;
-    match answer.get("success").and_then(Value::as_bool) {
+fn certificate_in(response: &[u8]) -> Result<Vec<u8>, CaResponseError> {
+    let response: Value = serde_json::from_slice(response).map_err(|_| CaResponseError::Form)?;
+    match response.get("success").and_then(Value::as_bool) {
         Some(true) => {}
         Some(false) => {
-            let code = answer.pointer("/errors/0/code").and_then(Value::as_i64);
+            let code = response.pointer("/errors/0/code").and_then(Value::as_i64);
             return Err(CaResponseError::Refused { code });
         }
         None => return Err(CaResponseError::Form),
     }
-    let certificate = answer.pointer("/result/certificate").and_then(Value::as_str);
+    let certificate = response.pointer("/result/certificate").and_then(Value::as_str);
     only(certificate.ok_or(CaResponseError::Form)?)
 }
 

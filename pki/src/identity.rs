@@ -136,7 +136,7 @@ pub fn verify_chain_denying(
     roots_pem: &str,
     now_secs: u64,
 ) -> Result<Claim, IdentityError> {
-    let (leaf, others) = match chain {
+    let (leaf, intermediates) = match chain {
         [leaf, others @ ..] if others.len() < CHAIN_MAX => (leaf, others),
         _ => return Err(IdentityError::Chain { count: chain.len() }),
     };
@@ -154,11 +154,11 @@ pub fn verify_chain_denying(
     roots.retain(|root| !is_denied(root));
 
     // Ignore non-CA certificates, which cannot be intermediates.
-    let others = others.iter().filter_map(|der| Certificate::read_authority(der).ok());
-    let others = others.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
-    let others: Vec<_> = others.collect();
-    anchor(&leaf, &others.iter().collect::<Vec<_>>(), &roots, now_secs)?;
-    leaf.check_validity(now_secs).map_err(|out| match out {
+    let intermediates = intermediates.iter().filter_map(|der| Certificate::read_authority(der).ok());
+    let intermediates = intermediates.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
+    let intermediates: Vec<_> = intermediates.collect();
+    anchor(&leaf, &intermediates.iter().collect::<Vec<_>>(), &roots, now_secs)?;
+    leaf.check_validity(now_secs).map_err(|error| match error {
         ValidityError::Early { secs } => IdentityError::NotYetValid { secs },
         ValidityError::Late { secs } => IdentityError::Expired { secs },
     })?;
@@ -169,24 +169,24 @@ pub fn verify_chain_denying(
 /// intermediate is used at most once, and there are fewer than `CHAIN_MAX` of them.
 fn anchor(
     certificate: &Certificate<'_>,
-    others: &[&Certificate<'_>],
+    intermediates: &[&Certificate<'_>],
     roots: &[Certificate<'_>],
     now_secs: u64,
 ) -> Result<(), IdentityError> {
     let direct = issuer_of(certificate, roots).and_then(|root| {
-        root.check_validity(now_secs).map_err(|out| match out {
+        root.check_validity(now_secs).map_err(|error| match error {
             ValidityError::Early { secs } => IdentityError::RootNotYetValid { secs },
             ValidityError::Late { secs } => IdentityError::RootExpired { secs },
         })
     });
-    let Err(refused) = direct else { return Ok(()) };
-    let by_link = others.iter().enumerate().any(|(at, link)| {
+    let Err(error) = direct else { return Ok(()) };
+    let is_linked = intermediates.iter().enumerate().any(|(index, link)| {
         let is_issuer = certificate.names_issuer(link) && certificate.is_signed_by(link);
-        let left = others.iter().enumerate().filter(|(other, _)| *other != at);
-        let left: Vec<_> = left.map(|(_, other)| *other).collect();
-        is_issuer && anchor(link, &left, roots, now_secs).is_ok()
+        let remaining = intermediates.iter().enumerate().filter(|(other_index, _)| *other_index != index);
+        let remaining: Vec<_> = remaining.map(|(_, other)| *other).collect();
+        is_issuer && anchor(link, &remaining, roots, now_secs).is_ok()
     });
-    if by_link { Ok(()) } else { Err(refused) }
+    if is_linked { Ok(()) } else { Err(error) }
 }
 
 /// Returns the root that signed `leaf`. Several roots may have the same name.
@@ -194,30 +194,30 @@ fn issuer_of<'r, 'a>(
     leaf: &Certificate<'_>,
     roots: &'r [Certificate<'a>],
 ) -> Result<&'r Certificate<'a>, IdentityError> {
-    let mut named = roots.iter().filter(|root| leaf.names_issuer(root)).peekable();
-    if named.peek().is_none() {
+    let mut candidates = roots.iter().filter(|root| leaf.names_issuer(root)).peekable();
+    if candidates.peek().is_none() {
         return Err(IdentityError::UnknownIssuer);
     }
-    named.find(|root| leaf.is_signed_by(root)).ok_or(IdentityError::Signature)
+    candidates.find(|root| leaf.is_signed_by(root)).ok_or(IdentityError::Signature)
 }
 
 /// Returns the subject's O, OU and CN. Each must appear exactly once in its own RDN, and no other
 /// attribute is allowed.
 fn subject<'a>(leaf: &'a Certificate<'_>) -> Option<[&'a str; 3]> {
     let subject = leaf.parsed.subject();
-    let only = |name: &Oid<'_>| {
-        let mut found = subject.iter().filter_map(|set| {
+    let single_value = |name: &Oid<'_>| {
+        let mut matching = subject.iter().filter_map(|set| {
             let mut attributes = set.iter();
             let first = attributes.next().filter(|first| first.attr_type() == name)?;
             attributes.next().is_none().then_some(first)
         });
-        let value = found.next()?.attr_value();
+        let value = matching.next()?.attr_value();
         let is_text = matches!(value.tag(), Tag::Utf8String | Tag::PrintableString);
-        let is_alone = found.next().is_none();
-        (is_text && is_alone).then(|| std::str::from_utf8(value.data).ok())?
+        let is_unique = matching.next().is_none();
+        (is_text && is_unique).then(|| std::str::from_utf8(value.data).ok())?
     };
     let parts = [OID_X509_ORGANIZATION_NAME, OID_X509_ORGANIZATIONAL_UNIT, OID_X509_COMMON_NAME];
-    let [cluster, unit, node] = parts.each_ref().map(only);
+    let [cluster, unit, node] = parts.each_ref().map(single_value);
     (subject.iter().count() == parts.len()).then_some([cluster?, unit?, node?])
 }
 
@@ -255,9 +255,9 @@ fn require_names(
     let uri = profile::spiffe_id(cluster, node);
     let is_dns = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(name) if allowed.contains(name));
     let is_uri = |name: &GeneralName<'_>| *name == GeneralName::URI(&uri);
-    let uris = names.iter().filter(|name| is_uri(name)).count();
+    let uri_count = names.iter().filter(|name| is_uri(name)).count();
     let has_unit = names.contains(&GeneralName::DNSName(role.ou()));
-    if names.iter().all(|name| is_dns(name) || is_uri(name)) && has_unit && uris <= 1 {
+    if names.iter().all(|name| is_dns(name) || is_uri(name)) && has_unit && uri_count <= 1 {
         Ok(())
     } else {
         Err(IdentityError::Names)

@@ -109,10 +109,10 @@ pub struct Import<'a> {
 
 /// Validates a root certificate, and returns its parsed key if one was supplied.
 pub fn import(
-    wanted: &Import<'_>,
+    request: &Import<'_>,
     random: &dyn SecureRandom,
 ) -> Result<Option<KeyDocument>, ImportError> {
-    let der = only(wanted.certificate_pem)?;
+    let der = only(request.certificate_pem)?;
     let (rest, parsed) = X509Certificate::from_der(&der).map_err(|_| ImportError::Malformed)?;
     if !rest.is_empty() {
         return Err(ImportError::Malformed);
@@ -124,15 +124,15 @@ pub fn import(
     if !root.names_issuer(&root) || !root.is_signed_by(&root) {
         return Err(ImportError::NotSelfSigned);
     }
-    root.check_validity(wanted.now_secs).map_err(|out| match out {
+    root.check_validity(request.now_secs).map_err(|error| match error {
         ValidityError::Early { secs } => ImportError::NotYetValid { secs },
         ValidityError::Late { secs } => ImportError::Expired { secs },
     })?;
-    let left_secs = root.not_after_secs.saturating_sub(wanted.now_secs);
+    let left_secs = root.not_after_secs.saturating_sub(request.now_secs);
     if left_secs < ROOT_LEFT_MIN_SECS {
         return Err(ImportError::TooSoon { left_secs });
     }
-    let current_der = only(wanted.current_pem)?;
+    let current_der = only(request.current_pem)?;
     let current = Certificate::read_authority(&current_der).map_err(ImportError::Certificate)?;
     if root.key == current.key {
         return Err(ImportError::SameKey);
@@ -140,39 +140,39 @@ pub fn import(
     if root.names_issuer(&current) {
         return Err(ImportError::NameInUse);
     }
-    wanted.key_pem.map(|key| validate_key(wanted, key, &root.key, random)).transpose()
+    request.key_pem.map(|key| validate_key(request, key, &root.key, random)).transpose()
 }
 
 /// Parses the key, and checks that it matches the root and can issue a valid certificate.
 fn validate_key(
-    wanted: &Import<'_>,
+    request: &Import<'_>,
     key_pem: &str,
-    public: &AuthorityKey,
+    public_key: &AuthorityKey,
     random: &dyn SecureRandom,
 ) -> Result<KeyDocument, ImportError> {
     let document = KeyDocument::from_pem(key_pem).map_err(|_| ImportError::Key)?;
     let key = SigningKey::parse(document.expose(), random).map_err(|_| ImportError::Key)?;
-    if key.authority_key() != *public {
+    if key.authority_key() != *public_key {
         return Err(ImportError::KeyMismatch);
     }
-    let own = KeyDocument::generate(random).map_err(|_| ImportError::Key)?;
-    let own = SigningKey::parse(own.expose(), random).map_err(|_| ImportError::Key)?;
+    let trial_document = KeyDocument::generate(random).map_err(|_| ImportError::Key)?;
+    let trial_key = SigningKey::parse(trial_document.expose(), random).map_err(|_| ImportError::Key)?;
     let plan = LeafPlan {
         cluster: "trial",
         node: "trial",
         role: Role::Manager,
-        now_secs: wanted.now_secs,
+        now_secs: request.now_secs,
         lifetime_secs: leaf::LIFETIME_DEFAULT_SECS,
         serial: [1; SERIAL_BYTES],
     };
-    let trial = leaf::issue_leaf(&plan, &own.public_key(), wanted.certificate_pem, &key);
+    let trial = leaf::issue_leaf(&plan, &trial_key.public_key(), request.certificate_pem, &key);
     trial.map_err(ImportError::Trial)?;
     Ok(document)
 }
 
 fn only(pem: &str) -> Result<Vec<u8>, ImportError> {
-    let mut all = pem::pem_to_der(pem).map_err(ImportError::Pem)?;
-    let der = all.pop().filter(|_| all.is_empty()).ok_or(ImportError::Several)?;
+    let mut certificates = pem::pem_to_der(pem).map_err(ImportError::Pem)?;
+    let der = certificates.pop().filter(|_| certificates.is_empty()).ok_or(ImportError::Several)?;
     if der.len() > CERTIFICATE_BYTES_MAX {
         return Err(ImportError::TooLarge { bytes: der.len() });
     }
@@ -200,29 +200,29 @@ fn require_form(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     if AuthorityKey::of(key).is_ok() {
         return Ok(());
     }
-    let found = match key.parsed() {
+    let description = match key.parsed() {
         Ok(ParsedKey::RSA(rsa)) => format!("a {}-bit RSA key", rsa.key_size()),
         Ok(ParsedKey::EC(point)) => format!("an unsupported {}-bit EC key", point.key_size()),
         _ => format!("an unsupported key type ({})", key.algorithm.algorithm),
     };
-    Err(ImportError::KeyKind { found })
+    Err(ImportError::KeyKind { found: description })
 }
 
 fn require_uses(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     let mut is_authority = false;
     let mut may_sign = false;
     for extension in root.extensions() {
-        let said = extension.parsed_extension();
-        if let ParsedExtension::BasicConstraints(constraints) = said {
+        let parsed = extension.parsed_extension();
+        if let ParsedExtension::BasicConstraints(constraints) = parsed {
             is_authority = constraints.ca;
-            if let Some(most) = constraints.path_len_constraint {
-                return Err(ImportError::PathLength { most });
+            if let Some(path_length) = constraints.path_len_constraint {
+                return Err(ImportError::PathLength { most: path_length });
             }
-        } else if let ParsedExtension::KeyUsage(usage) = said {
+        } else if let ParsedExtension::KeyUsage(usage) = parsed {
             may_sign = usage.key_cert_sign();
-        } else if matches!(said, ParsedExtension::NameConstraints(_)) {
+        } else if matches!(parsed, ParsedExtension::NameConstraints(_)) {
             return Err(ImportError::NameConstraints);
-        } else if extension.critical && !is_supported(said) {
+        } else if extension.critical && !is_supported(parsed) {
             return Err(ImportError::CriticalExtension { oid: extension.oid.to_id_string() });
         }
     }

@@ -27,9 +27,9 @@ impl Digest {
         Self::finished(digest::digest(&SHA256, bytes))
     }
 
-    fn finished(done: digest::Digest) -> Self {
+    fn finished(digest: digest::Digest) -> Self {
         let mut bytes = [0; DIGEST_BYTES];
-        for (to, from) in bytes.iter_mut().zip(done.as_ref()) {
+        for (to, from) in bytes.iter_mut().zip(digest.as_ref()) {
             *to = *from;
         }
         Self(bytes)
@@ -67,7 +67,7 @@ impl CertificateSummary {
     /// Summarizes the first certificate in `pem`. Invalid input still produces a summary with the
     /// text's digest.
     pub fn of(pem: &str) -> Self {
-        let der = pem_to_der(pem).ok().and_then(|all| all.into_iter().next());
+        let der = pem_to_der(pem).ok().and_then(|certificates| certificates.into_iter().next());
         der.and_then(|der| Self::of_der(&der).ok()).unwrap_or_else(|| Self {
             subject: Subject::Unread,
             certificate: Digest::of(pem.as_bytes()),
@@ -79,20 +79,20 @@ impl CertificateSummary {
     }
 
     fn of_der(der: &[u8]) -> Result<Self, CertificateError> {
-        let read = Certificate::read_any(der)?;
+        let certificate = Certificate::read_any(der)?;
         let subject = match Claim::of(der) {
             Ok(claim) => Subject::Node { id: claim.node, role: claim.role },
-            Err(_) if read.is_authority() == Some(true) => Subject::Authority,
+            Err(_) if certificate.is_authority() == Some(true) => Subject::Authority,
             Err(_) => Subject::Unread,
         };
-        let serial = read.parsed.raw_serial();
+        let serial = certificate.parsed.raw_serial();
         let zeros = serial.iter().take_while(|byte| **byte == 0).count();
         Ok(Self {
             subject,
             certificate: Digest::of(der),
-            key: Digest(*read.key.digest().bytes()),
-            not_before_secs: read.not_before_secs,
-            not_after_secs: read.not_after_secs,
+            key: Digest(*certificate.key.digest().bytes()),
+            not_before_secs: certificate.not_before_secs,
+            not_after_secs: certificate.not_after_secs,
             serial: serial.get(zeros..).unwrap_or_default().to_vec(),
         })
     }
@@ -123,16 +123,16 @@ pub enum ChainError {
 
 impl Record {
     /// Creates the record that follows the given sequence number and chain digest.
-    pub fn after(number: u64, chain: Digest, at_secs: u64, facts: CertificateSummary) -> Self {
-        let unchained = Self { number: number.saturating_add(1), at_secs, facts, chain };
+    pub fn after(number: u64, chain: Digest, at_secs: u64, summary: CertificateSummary) -> Self {
+        let unchained = Self { number: number.saturating_add(1), at_secs, facts: summary, chain };
         Self { chain: unchained.chained(chain), ..unchained }
     }
 
-    /// Returns the chain digest after appending this record to `before`.
-    fn chained(&self, before: Digest) -> Digest {
+    /// Returns the chain digest after appending this record to `previous`.
+    fn chained(&self, previous: Digest) -> Digest {
         let mut context = digest::Context::new(&SHA256);
         context.update(CONTEXT);
-        context.update(&before.0);
+        context.update(&previous.0);
         context.update(&self.body());
         Digest::finished(context.finish())
     }
@@ -198,7 +198,7 @@ impl Record {
         let chain = Digest(rest.try_into().ok()?);
         let is_serial = serial.len() <= SERIAL_BYTES && serial.first() != Some(&0);
         let serial = is_serial.then(|| serial.to_vec())?;
-        let facts = CertificateSummary {
+        let summary = CertificateSummary {
             subject,
             certificate,
             key,
@@ -206,7 +206,7 @@ impl Record {
             not_after_secs,
             serial,
         };
-        Some(Self { number, at_secs, facts, chain })
+        Some(Self { number, at_secs, facts: summary, chain })
     }
 }
 
@@ -239,24 +239,24 @@ pub fn verify<'a>(
     head: Digest,
 ) -> Result<Option<u64>, ChainError> {
     let mut first = None;
-    let mut before = (0, CHAIN_START);
+    let mut previous = (0, CHAIN_START);
     for record in records {
         let number = record.number;
         if first.is_none() && number != 1 {
-            (first, before) = (Some(number), (number, record.chain));
+            (first, previous) = (Some(number), (number, record.chain));
             continue;
         }
         first = first.or(Some(number));
-        let next = before.0.saturating_add(1);
+        let next = previous.0.saturating_add(1);
         if number != next {
             return Err(ChainError::Missing { number: next });
         }
-        if record.chain != record.chained(before.1) {
+        if record.chain != record.chained(previous.1) {
             return Err(ChainError::Changed { number });
         }
-        before = (number, record.chain);
+        previous = (number, record.chain);
     }
-    match before {
+    match previous {
         (last, _) if last < count => Err(ChainError::Missing { number: last.saturating_add(1) }),
         (last, chain) if (last, chain) != (count, head) => Err(ChainError::Head),
         _ => Ok(first),

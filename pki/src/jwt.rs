@@ -93,10 +93,10 @@ impl<'a> Jwt<'a> {
         if text.len() > JWT_BYTES_MAX {
             return Err(JwtError::TooLarge);
         }
-        let object = |part| json::object(&pem::decode_url(part)?);
+        let parse_object = |part| json::object(&pem::decode_url(part)?);
         let parts = text.rsplit_once('.').and_then(|(signed, signature)| {
             let (header, claims) = signed.split_once('.')?;
-            Some((signed, object(header)?, object(claims)?, pem::decode_url(signature)?))
+            Some((signed, parse_object(header)?, parse_object(claims)?, pem::decode_url(signature)?))
         });
         let (signed, header, claims, signature) = parts.ok_or(JwtError::Malformed)?;
         if header.contains_key("crit") || header.contains_key("zip") {
@@ -104,7 +104,7 @@ impl<'a> Jwt<'a> {
         }
         let algorithm = header.get("alg").and_then(Value::as_str).and_then(Algorithm::parse);
         let algorithm = algorithm.ok_or(JwtError::Algorithm)?;
-        let is_jwt = |said: &Value| said.as_str().is_some_and(|it| it.eq_ignore_ascii_case("JWT"));
+        let is_jwt = |value: &Value| value.as_str().is_some_and(|typ| typ.eq_ignore_ascii_case("JWT"));
         if !header.get("typ").is_none_or(is_jwt) {
             return Err(JwtError::Type);
         }
@@ -126,7 +126,7 @@ impl<'a> Jwt<'a> {
 
     /// Returns whether the unverified `aud` claim includes `audience`.
     pub fn claims_audience(&self, audience: &str) -> bool {
-        Claims(&self.claims).texts("aud").any(|one| one == audience)
+        Claims(&self.claims).texts("aud").any(|aud| aud == audience)
     }
 
     /// Verifies the signature, issuer, audience, validity period and nonce, and returns the claims.
@@ -161,7 +161,7 @@ impl<'a> Claims<'a> {
     pub fn text(&self, name: &str) -> Option<Cow<'a, str>> {
         match self.find(name)? {
             Value::String(text) => Some(text.into()),
-            plain @ (Value::Bool(_) | Value::Number(_)) => Some(plain.to_string().into()),
+            scalar @ (Value::Bool(_) | Value::Number(_)) => Some(scalar.to_string().into()),
             Value::Null | Value::Array(_) | Value::Object(_) => None,
         }
     }
@@ -173,8 +173,8 @@ impl<'a> Claims<'a> {
 
     fn list(&self, name: &str) -> &'a [Value] {
         match self.find(name) {
-            Some(Value::Array(all)) => all,
-            one => one.map(std::slice::from_ref).unwrap_or_default(),
+            Some(Value::Array(values)) => values,
+            value => value.map(std::slice::from_ref).unwrap_or_default(),
         }
     }
 
@@ -185,11 +185,11 @@ impl<'a> Claims<'a> {
     }
 
     fn has_value(&self, name: &str, text: &str) -> bool {
-        self.0.get(name).is_some_and(|said| said == text)
+        self.0.get(name).is_some_and(|value| value == text)
     }
 
     fn require_audience(&self, audience: &str, others: &[String]) -> Result<(), JwtError> {
-        let is_accepted = |one: &&str| *one == audience || others.iter().any(|other| other == one);
+        let is_accepted = |aud: &&str| *aud == audience || others.iter().any(|other| other == aud);
         let accepted = || self.texts("aud").filter(is_accepted);
         if accepted().next().is_none() {
             return Err(JwtError::Audience(audience.to_owned()));
@@ -197,7 +197,7 @@ impl<'a> Claims<'a> {
         // A token with a foreign audience must name us as its authorized party (`azp`). Otherwise,
         // that audience could replay it here.
         if self.list("aud").len() > accepted().count()
-            && !accepted().any(|one| self.has_value("azp", one))
+            && !accepted().any(|aud| self.has_value("azp", aud))
         {
             return Err(JwtError::Party(audience.to_owned()));
         }
@@ -205,19 +205,19 @@ impl<'a> Claims<'a> {
     }
 
     fn require_time(&self, now_secs: u64) -> Result<(), JwtError> {
-        let time = |name| self.0.get(name).map(|at| at.as_u64().ok_or(JwtError::Times)).transpose();
-        let end = time("exp")?.ok_or(JwtError::Times)?;
-        let issued = time("iat")?;
-        let begin = time("nbf")?;
-        let late = now_secs.saturating_sub(end);
-        if late >= LEEWAY_SECS {
-            return Err(JwtError::Expired { secs: late });
+        let time = |name| self.0.get(name).map(|value| value.as_u64().ok_or(JwtError::Times)).transpose();
+        let expires_at = time("exp")?.ok_or(JwtError::Times)?;
+        let issued_at = time("iat")?;
+        let not_before = time("nbf")?;
+        let expired_secs = now_secs.saturating_sub(expires_at);
+        if expired_secs >= LEEWAY_SECS {
+            return Err(JwtError::Expired { secs: expired_secs });
         }
-        let early = issued.max(begin).unwrap_or(0).saturating_sub(now_secs);
-        if early > LEEWAY_SECS {
-            return Err(JwtError::Early { secs: early });
+        let early_secs = issued_at.max(not_before).unwrap_or(0).saturating_sub(now_secs);
+        if early_secs > LEEWAY_SECS {
+            return Err(JwtError::Early { secs: early_secs });
         }
-        if end.saturating_sub(issued.or(begin).unwrap_or(now_secs)) > LIFETIME_SECS_MAX {
+        if expires_at.saturating_sub(issued_at.or(not_before).unwrap_or(now_secs)) > LIFETIME_SECS_MAX {
             return Err(JwtError::Lifetime);
         }
         Ok(())
@@ -245,8 +245,8 @@ pub fn discovered(document: &[u8], issuer: &str, field: &str) -> Result<String, 
     let document = json::object(document).ok_or(DiscoveryError::Malformed)?;
     let text = |name| document.get(name).and_then(Value::as_str).ok_or(DiscoveryError::Malformed);
     match text("issuer")? {
-        said if said == issuer => Ok(text(field)?.to_owned()),
-        said => Err(DiscoveryError::Issuer(quoted(said))),
+        reported if reported == issuer => Ok(text(field)?.to_owned()),
+        reported => Err(DiscoveryError::Issuer(quoted(reported))),
     }
 }
 
@@ -262,11 +262,11 @@ pub enum DiscoveryError {
 /// Quotes and escapes untrusted text for logs and terminals, truncating it to 255 bytes.
 pub fn quoted(text: &str) -> String {
     let mut escaped = String::new();
-    for letter in text.chars().map(char::escape_default) {
-        if escaped.len().saturating_add(letter.len()) > 255 {
+    for sequence in text.chars().map(char::escape_default) {
+        if escaped.len().saturating_add(sequence.len()) > 255 {
             break;
         }
-        escaped.extend(letter);
+        escaped.extend(sequence);
     }
     format!("\"{escaped}\"")
 }

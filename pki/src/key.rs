@@ -39,8 +39,8 @@ pub struct KeyDocument(Zeroizing<Box<[u8]>>);
 impl KeyDocument {
     /// Generates a new P-256 key.
     pub fn generate(random: &dyn SecureRandom) -> Result<Self, KeyError> {
-        let made = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, random);
-        let document = made.map_err(|_| KeyError)?;
+        let generated = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, random);
+        let document = generated.map_err(|_| KeyError)?;
         Ok(Self(Zeroizing::new(document.as_ref().into())))
     }
 
@@ -53,10 +53,10 @@ impl KeyDocument {
     /// key is used.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
         let mut keys = pem::blocks(pem, "PRIVATE KEY").map_err(|_| KeyError)?;
-        let kept = Zeroizing::new(keys.pop().ok_or(KeyError)?);
+        let der = Zeroizing::new(keys.pop().ok_or(KeyError)?);
         keys.iter_mut().for_each(Zeroize::zeroize);
         if keys.is_empty() {
-            Ok(Self(Zeroizing::new(kept.as_slice().into())))
+            Ok(Self(Zeroizing::new(der.as_slice().into())))
         } else {
             Err(KeyError)
         }
@@ -76,11 +76,11 @@ impl KeyDocument {
 impl<'r> SigningKey<'r> {
     /// Parses a PKCS #8 key. `random` is used for each signature.
     pub fn parse(document: &[u8], random: &'r dyn SecureRandom) -> Result<Self, KeyError> {
-        let of = |algorithm| EcdsaKeyPair::from_pkcs8(algorithm, document, random);
-        let pair = of(&ECDSA_P256_SHA256_ASN1_SIGNING).map(Pair::P256);
-        let pair = pair.or_else(|_| of(&ECDSA_P384_SHA384_ASN1_SIGNING).map(Pair::P384));
-        let rsa = |_| RsaKeyPair::from_pkcs8(document).map(|pair| Pair::Rsa(Box::new(pair)));
-        Ok(Self { pair: pair.or_else(rsa).map_err(|_| KeyError)?, random })
+        let parse_ecdsa = |algorithm| EcdsaKeyPair::from_pkcs8(algorithm, document, random);
+        let pair = parse_ecdsa(&ECDSA_P256_SHA256_ASN1_SIGNING).map(Pair::P256);
+        let pair = pair.or_else(|_| parse_ecdsa(&ECDSA_P384_SHA384_ASN1_SIGNING).map(Pair::P384));
+        let parse_rsa = |_| RsaKeyPair::from_pkcs8(document).map(|pair| Pair::Rsa(Box::new(pair)));
+        Ok(Self { pair: pair.or_else(parse_rsa).map_err(|_| KeyError)?, random })
     }
 
     /// Returns the public key as it appears in a certificate, either an uncompressed point or a DER

@@ -79,7 +79,7 @@ pub fn issue_leaf(
     }
     let root_der = only_root(root_pem)?;
     let root = Certificate::read_authority(&root_der).map_err(LeafError::Root)?;
-    root.check_validity(plan.now_secs).map_err(|out| match out {
+    root.check_validity(plan.now_secs).map_err(|error| match error {
         ValidityError::Early { secs } => LeafError::RootNotYetValid { secs },
         ValidityError::Late { secs } => LeafError::RootExpired { secs },
     })?;
@@ -94,12 +94,12 @@ pub fn issue_leaf(
     let params = params(plan, public, expiry_secs).map_err(LeafError::Make)?;
     let issuer = Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key);
     let issuer = issuer.map_err(LeafError::Make)?;
-    let made = params.signed_by(public, &issuer).map_err(LeafError::Make)?;
+    let certificate = params.signed_by(public, &issuer).map_err(LeafError::Make)?;
     // Check that the issuer name still matches the root. rcgen decodes and re-encodes it, which
     // alters some names.
-    let leaf = Certificate::read(made.der()).ok().filter(|leaf| leaf.names_issuer(&root));
+    let leaf = Certificate::read(certificate.der()).ok().filter(|leaf| leaf.names_issuer(&root));
     leaf.ok_or(LeafError::IssuerName)?;
-    Ok(made.pem())
+    Ok(certificate.pem())
 }
 
 fn only_root(root_pem: &str) -> Result<Vec<u8>, LeafError> {

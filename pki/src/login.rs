@@ -69,9 +69,9 @@ impl LoginLine {
 
     /// Finds the pinned root among the certificates that a manager presented, and returns it as
     /// PEM.
-    pub fn root_among<'a>(&self, shown: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {
-        let mut shown = shown.into_iter().map(certificate_pem);
-        shown.find(|pem| RootDigest::of(pem) == self.root)
+    pub fn root_among<'a>(&self, presented: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {
+        let mut presented = presented.into_iter().map(certificate_pem);
+        presented.find(|pem| RootDigest::of(pem) == self.root)
     }
 }
 
@@ -128,8 +128,8 @@ pub struct IssueError(#[from] rcgen::Error);
 impl IssueParams {
     /// Issues a cluster's API root certificate, as PEM.
     pub fn api_root(self, cluster: &str, key: &SigningKey<'_>) -> Result<String, IssueError> {
-        let made = self.root_params(cluster, key).self_signed(key)?;
-        Ok(certificate_pem(made.der()))
+        let certificate = self.root_params(cluster, key).self_signed(key)?;
+        Ok(certificate_pem(certificate.der()))
     }
 
     /// Issues a manager's certificate for the given host names and addresses, as DER.
@@ -141,9 +141,9 @@ impl IssueParams {
         root_key: &SigningKey<'_>,
     ) -> Result<Vec<u8>, IssueError> {
         let names = [SERVER_NAME.to_owned()].into_iter().chain(names.iter().cloned());
-        let named = CertificateParams::new(names.collect::<Vec<_>>())?;
+        let san_params = CertificateParams::new(names.collect::<Vec<_>>())?;
         let mut params = self.params(SERVER_NAME, public, LIFETIME_SECS);
-        params.subject_alt_names = named.subject_alt_names;
+        params.subject_alt_names = san_params.subject_alt_names;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::new(self.root_params(cluster, root_key), root_key);
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn malformed_login_urls_are_rejected() {
         let text = line(Some(TokenSecret::new([3; 16]))).to_text().to_string();
-        let more = format!("{text}/");
-        let other = text.replace("[::1]", "a;b");
-        for wrong in [text.strip_suffix('3').unwrap(), &more, &other, "coffer://a:1", ""] {
-            assert!(LoginLine::parse(wrong).is_err(), "{wrong}");
+        let trailing_slash = format!("{text}/");
+        let bad_host = text.replace("[::1]", "a;b");
+        for malformed in [text.strip_suffix('3').unwrap(), &trailing_slash, &bad_host, "coffer://a:1", ""] {
+            assert!(LoginLine::parse(malformed).is_err(), "{malformed}");
         }
     }
 

@@ -39,9 +39,9 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
     let begin = format!("-----BEGIN {kind}-----");
     let end = format!("-----END {kind}-----");
     let mut bodies = Vec::new();
-    let mut open = None::<String>;
+    let mut current_block = None::<String>;
     for (line, text) in (1..).zip(pem.lines()) {
-        open = match open {
+        current_block = match current_block {
             None if text.is_empty() => None,
             None if text == begin => Some(String::new()),
             None => return Err(PemError::Outside { line }),
@@ -53,7 +53,7 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
             Some(_) => return Err(PemError::Base64 { line }),
         };
     }
-    match (open, bodies.is_empty()) {
+    match (current_block, bodies.is_empty()) {
         (Some(_), _) => Err(PemError::MissingEnd),
         (None, true) => Err(PemError::Empty),
         (None, false) => Ok(bodies),
@@ -127,10 +127,10 @@ mod tests {
 
     #[test]
     fn blocks_are_read_in_order() {
-        let both = format!("\n{}\n{}", block("AAEC\n/w=="), block("//8="));
-        assert_eq!(pem_to_der(&both).unwrap(), [vec![0, 1, 2, 255], vec![255, 255]]);
-        assert_eq!(pem_to_der(&both.replace('\n', "\r\n")), pem_to_der(&both));
-        assert_eq!(pem_to_der(both.trim_end()), pem_to_der(&both));
+        let bundle = format!("\n{}\n{}", block("AAEC\n/w=="), block("//8="));
+        assert_eq!(pem_to_der(&bundle).unwrap(), [vec![0, 1, 2, 255], vec![255, 255]]);
+        assert_eq!(pem_to_der(&bundle.replace('\n', "\r\n")), pem_to_der(&bundle));
+        assert_eq!(pem_to_der(bundle.trim_end()), pem_to_der(&bundle));
     }
 
     #[test]

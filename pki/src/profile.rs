@@ -48,8 +48,8 @@ impl Role {
 /// Returns whether `text` is a valid cluster or node ID, which must be usable in a subject, a DNS
 /// name and a SPIFFE ID.
 pub(crate) fn is_id(text: &str) -> bool {
-    let is_digit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    (1..=ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_digit)
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    (1..=ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 /// Returns the node's SPIFFE ID. It omits the role, so that it is stable across role changes.
@@ -72,10 +72,10 @@ pub(crate) fn set_serial_and_validity(
         clippy::arithmetic_side_effects,
         reason = "the timestamp is clamped before the addition"
     )]
-    let from = |secs: u64| {
+    let to_datetime = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
     };
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    params.not_before = from(not_before_secs);
-    params.not_after = from(not_after_secs);
+    params.not_before = to_datetime(not_before_secs);
+    params.not_after = to_datetime(not_after_secs);
 }

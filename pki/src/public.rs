@@ -69,8 +69,8 @@ impl PublicKey {
 }
 
 impl fmt::Debug for PublicKey {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "PublicKey({:?})", self.digest())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PublicKey({:?})", self.digest())
     }
 }
 
@@ -97,8 +97,8 @@ impl KeyDigest {
 }
 
 impl fmt::Debug for KeyDigest {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str(&HEXLOWER.encode(&self.0))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&HEXLOWER.encode(&self.0))
     }
 }
 
@@ -108,21 +108,21 @@ mod tests {
 
     #[test]
     fn only_uncompressed_p256_points_are_accepted() {
-        let with = |first: u8, length: usize| [&[first][..], &vec![1; length - 1]].concat();
-        for (point, is_fine) in [
-            (with(4, 65), true),
-            (with(2, 33), false),
-            (with(3, 65), false),
-            (with(4, 64), false),
-            (with(4, 66), false),
-            (with(4, 97), false),
+        let make_point = |first: u8, length: usize| [&[first][..], &vec![1; length - 1]].concat();
+        for (point, is_valid) in [
+            (make_point(4, 65), true),
+            (make_point(2, 33), false),
+            (make_point(3, 65), false),
+            (make_point(4, 64), false),
+            (make_point(4, 66), false),
+            (make_point(4, 97), false),
             (vec![0], false),
             (Vec::new(), false),
         ] {
-            let made = PublicKey::from_point(&point);
-            assert_eq!(made.is_ok(), is_fine, "{point:02x?}");
-            let made = PublicKey::from_der(&[&HEAD[..], &point].concat());
-            assert_eq!(made.is_ok(), is_fine, "{point:02x?} in DER");
+            let parsed = PublicKey::from_point(&point);
+            assert_eq!(parsed.is_ok(), is_valid, "{point:02x?}");
+            let parsed = PublicKey::from_der(&[&HEAD[..], &point].concat());
+            assert_eq!(parsed.is_ok(), is_valid, "{point:02x?} in DER");
         }
     }
 

@@ -11,8 +11,8 @@ pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
     // The fraction of the lifetime to wait, in tenths (5 to 8) and scaled by 2^32. It is below
     // 2^35, so nothing overflows.
     let tenths = (5_u128 << 32).saturating_add(u128::from(draw).saturating_mul(3));
-    let after = lifetime.saturating_mul(tenths).wrapping_shr(32).wrapping_div(10);
-    issued_secs.saturating_add(u64::try_from(after).unwrap_or(u64::MAX))
+    let delay_secs = lifetime.saturating_mul(tenths).wrapping_shr(32).wrapping_div(10);
+    issued_secs.saturating_add(u64::try_from(delay_secs).unwrap_or(u64::MAX))
 }
 
 /// Returns the renewal time for a node certificate. One that is not valid yet is due at once,
@@ -83,8 +83,8 @@ mod tests {
     fn renewals_are_spread_evenly() {
         let mut counts = [0_u32; 30];
         for step in 0..30_000_u32 {
-            let at = renew_at(0, 1_000_000, step * (u32::MAX / 30_000));
-            counts[usize::try_from((at - 500_000) / 10_000).unwrap()] += 1;
+            let renewal_secs = renew_at(0, 1_000_000, step * (u32::MAX / 30_000));
+            counts[usize::try_from((renewal_secs - 500_000) / 10_000).unwrap()] += 1;
         }
         assert!(counts.iter().all(|count| (990..=1_010).contains(count)), "{counts:?}");
     }

@@ -53,27 +53,27 @@ impl Rollover {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (point, rest) = bytes.split_first_chunk::<POINT_BYTES>()?;
         let (to, signature) = rest.split_first_chunk::<KEY_DIGEST_BYTES>()?;
-        let is_short = (1..=SIGNATURE_BYTES_MAX).contains(&signature.len());
-        let from = PublicKey::from_point(point).ok().filter(|_| is_short)?;
+        let has_valid_length = (1..=SIGNATURE_BYTES_MAX).contains(&signature.len());
+        let from = PublicKey::from_point(point).ok().filter(|_| has_valid_length)?;
         Some(Self { from, to: KeyDigest::from_bytes(*to), signature: signature.to_vec() })
     }
 }
 
-/// Returns whether `shown` is one of the `known` keys, or is linked to one by the node's rollovers.
-/// The rollovers must be ordered oldest first.
+/// Returns whether `presented` is one of the `trusted` keys, or is linked to one by the node's
+/// rollovers. The rollovers must be ordered oldest first.
 pub fn follow(
-    known: &[KeyDigest],
+    trusted: &[KeyDigest],
     rollovers: &[Rollover],
     (cluster, node): (&str, &str),
-    shown: KeyDigest,
+    presented: KeyDigest,
 ) -> bool {
-    let mut known = known.to_vec();
+    let mut trusted = trusted.to_vec();
     for rollover in rollovers.iter().take(ROLLOVERS_MAX) {
-        if known.contains(&rollover.from.digest()) && rollover.is_valid(cluster, node) {
-            known.push(rollover.to);
+        if trusted.contains(&rollover.from.digest()) && rollover.is_valid(cluster, node) {
+            trusted.push(rollover.to);
         }
     }
-    known.contains(&shown)
+    trusted.contains(&presented)
 }
 
 #[cfg(test)]
@@ -90,32 +90,32 @@ mod tests {
         let random = SystemRandom::new();
         let documents: Vec<_> =
             (0..length).map(|_| KeyDocument::generate(&random).unwrap()).collect();
-        let keys = documents.iter().map(|one| SigningKey::parse(one.expose(), &random).unwrap());
+        let keys = documents.iter().map(|document| SigningKey::parse(document.expose(), &random).unwrap());
         let keys: Vec<_> = keys.collect();
         let digests: Vec<_> = keys.iter().map(|key| key.public_key().digest()).collect();
-        let signed = keys.iter().zip(digests.iter().skip(1));
-        let signed: Vec<_> =
-            signed.map(|(old, new)| Rollover::sign(old, NODE, *new).unwrap()).collect();
-        (digests, signed)
+        let pairs = keys.iter().zip(digests.iter().skip(1));
+        let rollovers: Vec<_> =
+            pairs.map(|(old, new)| Rollover::sign(old, NODE, *new).unwrap()).collect();
+        (digests, rollovers)
     }
 
     #[test]
     fn new_key_is_trusted_only_through_its_predecessors() {
         let (keys, rollovers) = chain(4);
-        let (strangers, theirs) = chain(2);
-        for (known, shown, expected) in [
+        let (unrelated_keys, unrelated_chain) = chain(2);
+        for (trusted, presented, expected) in [
             (keys[0], keys[0], true),
             (keys[0], keys[3], true),
             (keys[2], keys[3], true),
             (keys[3], keys[0], false),
-            (strangers[0], keys[3], false),
-            (keys[0], strangers[1], false),
+            (unrelated_keys[0], keys[3], false),
+            (keys[0], unrelated_keys[1], false),
         ] {
-            assert_eq!(follow(&[known], &rollovers, NODE, shown), expected, "{known:?} {shown:?}");
+            assert_eq!(follow(&[trusted], &rollovers, NODE, presented), expected, "{trusted:?} {presented:?}");
         }
-        let mixed = [rollovers.clone(), theirs].concat();
+        let mixed = [rollovers.clone(), unrelated_chain].concat();
         assert!(
-            !follow(&keys, &mixed, NODE, strangers[1]),
+            !follow(&keys, &mixed, NODE, unrelated_keys[1]),
             "an unrelated chain must not be trusted"
         );
         assert!(
@@ -132,15 +132,15 @@ mod tests {
         let (keys, rollovers) = chain(2);
         let bytes = rollovers[0].encode();
         assert_eq!(Rollover::decode(&bytes).as_ref(), Some(&rollovers[0]));
-        for at in 0..bytes.len() {
+        for position in 0..bytes.len() {
             let mut altered = bytes.clone();
-            altered[at] ^= 1;
-            let read: Vec<_> = Rollover::decode(&altered).into_iter().collect();
-            assert!(!follow(&keys[..1], &read, NODE, keys[1]), "byte {at}");
+            altered[position] ^= 1;
+            let decoded: Vec<_> = Rollover::decode(&altered).into_iter().collect();
+            assert!(!follow(&keys[..1], &decoded, NODE, keys[1]), "byte {position}");
         }
         for length in [0, 64, 96, 97, 200] {
-            let cut: Vec<u8> = bytes.iter().copied().cycle().take(length).collect();
-            assert_eq!(Rollover::decode(&cut), None, "{length} bytes");
+            let resized: Vec<u8> = bytes.iter().copied().cycle().take(length).collect();
+            assert_eq!(Rollover::decode(&resized), None, "{length} bytes");
         }
     }
 }

@@ -55,18 +55,18 @@ pub fn issue_printable_root(
 fn issue_named(
     plan: &RootPlan<'_>,
     key: &SigningKey<'_>,
-    named: impl Fn(String) -> Result<DnValue, rcgen::Error>,
+    encode_name: impl Fn(String) -> Result<DnValue, rcgen::Error>,
 ) -> Result<String, RootError> {
-    let point = digest::digest(&digest::SHA256, key.public());
-    let short = |bytes: usize| point.as_ref().get(..bytes).unwrap_or_default();
+    let key_hash = digest::digest(&digest::SHA256, key.public());
+    let hash_prefix = |bytes: usize| key_hash.as_ref().get(..bytes).unwrap_or_default();
     let fingerprint =
-        short(4).iter().fold(0_u32, |all, byte| all.wrapping_shl(8) | u32::from(*byte));
+        hash_prefix(4).iter().fold(0_u32, |acc, byte| acc.wrapping_shl(8) | u32::from(*byte));
 
     let mut subject = DistinguishedName::new();
-    let named = |text| named(text).map_err(RootError);
-    subject.push(DnType::OrganizationName, named(plan.cluster.to_owned())?);
+    let encode_name = |text| encode_name(text).map_err(RootError);
+    subject.push(DnType::OrganizationName, encode_name(plan.cluster.to_owned())?);
     let name = format!("Coffer Root g{} {fingerprint:08x}", plan.generation);
-    subject.push(DnType::CommonName, named(name)?);
+    subject.push(DnType::CommonName, encode_name(name)?);
 
     let mut params = CertificateParams::default();
     params.distinguished_name = subject;
@@ -75,7 +75,7 @@ fn issue_named(
     profile::set_serial_and_validity(&mut params, plan.serial, not_before_secs, not_after_secs);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.key_identifier_method = KeyIdMethod::PreSpecified(short(20).to_vec());
+    params.key_identifier_method = KeyIdMethod::PreSpecified(hash_prefix(20).to_vec());
     params.self_signed(key).map(|certificate| certificate.pem()).map_err(RootError)
 }
 
@@ -83,9 +83,9 @@ fn issue_named(
 /// parsed.
 pub fn expiry_secs(roots_pem: &str) -> Option<u64> {
     let roots = pem_to_der(roots_pem).ok()?;
-    let ends =
-        roots.iter().map(|der| Certificate::read_any(der).ok().map(|read| read.not_after_secs));
-    ends.collect::<Option<Vec<_>>>()?.into_iter().min()
+    let expiries =
+        roots.iter().map(|der| Certificate::read_any(der).ok().map(|root| root.not_after_secs));
+    expiries.collect::<Option<Vec<_>>>()?.into_iter().min()
 }
 
 /// Returns the digest of a root's key, or `None` unless the bundle holds exactly one valid root.
@@ -155,10 +155,10 @@ mod tests {
             now_secs: 1_800_000_000,
             serial: [7; SERIAL_BYTES],
         };
-        let said = fixture::signed_part_digest(&issue_root(&plan, &key).unwrap());
+        let actual = fixture::signed_part_digest(&issue_root(&plan, &key).unwrap());
         // The signature is randomized, so compare only the signed part.
         let expected = "089e927a9be3e1b507cb8488a7100aae55000cd4dd86a544ab05881dd46131dd";
-        assert_eq!(said, (378, expected.to_owned()));
+        assert_eq!(actual, (378, expected.to_owned()));
     }
 
     #[test]

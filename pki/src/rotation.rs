@@ -210,8 +210,8 @@ impl Rotation {
 
     /// Returns whether nodes should currently trust this root.
     pub fn trusts(&self, generation: Generation) -> bool {
-        let (old, new) = self.trusted();
-        (old && generation == self.from) || (new && generation == self.to)
+        let (trusts_old, trusts_new) = self.trusted();
+        (trusts_old && generation == self.from) || (trusts_new && generation == self.to)
     }
 
     /// Returns the root, if any, whose cross certificate accompanies the certificates issued by
@@ -313,23 +313,23 @@ impl Rotation {
         certified: usize,
         now_secs: u64,
     ) -> RotationAction<N> {
-        let all = counted.len();
-        let is_over = self.has_timed_out(now_secs);
+        let total = counted.len();
+        let has_timed_out = self.has_timed_out(now_secs);
         match self.phase {
             Phase::Prepared => RotationAction::Enter(Phase::Trusting),
-            Phase::Trusting if trusting == all || is_over => {
+            Phase::Trusting if trusting == total || has_timed_out => {
                 RotationAction::Enter(Phase::Reissuing)
             }
-            Phase::Reissuing if certified == all || is_over => {
+            Phase::Reissuing if certified == total || has_timed_out => {
                 RotationAction::Enter(Phase::Retiring)
             }
             // Renew in both phases, because a node may reconnect late with a certificate from the
             // old root.
-            Phase::Reissuing | Phase::Retiring if certified < all && !is_over => {
+            Phase::Reissuing | Phase::Retiring if certified < total && !has_timed_out => {
                 self.renewals(counted, now_secs)
             }
-            Phase::Retiring if trusting == all || is_over => self.last_step(),
-            Phase::Withdrawing if trusting == all => self.last_step(),
+            Phase::Retiring if trusting == total || has_timed_out => self.last_step(),
+            Phase::Withdrawing if trusting == total => self.last_step(),
             Phase::Trusting | Phase::Reissuing | Phase::Retiring | Phase::Withdrawing => {
                 RotationAction::Wait
             }
@@ -372,25 +372,25 @@ impl Rotation {
         counted: &[(&N, &NodeProgress)],
         now_secs: u64,
     ) -> RotationAction<N> {
-        let left = counted.iter().filter(|(_, node)| node.issuer != self.to);
-        let is_asked = |node: &NodeProgress| {
-            node.asked_secs.is_some_and(|at| now_secs.saturating_sub(at) < RENEW_RETRY_SECS)
+        let remaining = counted.iter().filter(|(_, node)| node.issuer != self.to);
+        let is_renewing = |node: &NodeProgress| {
+            node.asked_secs.is_some_and(|requested_at| now_secs.saturating_sub(requested_at) < RENEW_RETRY_SECS)
         };
-        let (asked, mut next): (Vec<_>, Vec<_>) = left.partition(|(_, node)| is_asked(node));
+        let (renewing, mut batch): (Vec<_>, Vec<_>) = remaining.partition(|(_, node)| is_renewing(node));
         let is_compromised = self.mode == RotationMode::Compromised;
         if !is_compromised
-            && (!asked.is_empty() || next.iter().any(|(_, one)| one.rank != RenewalRank::Leader))
+            && (!renewing.is_empty() || batch.iter().any(|(_, node)| node.rank != RenewalRank::Leader))
         {
-            next.retain(|(_, one)| one.rank != RenewalRank::Leader);
+            batch.retain(|(_, node)| node.rank != RenewalRank::Leader);
         }
-        next.sort_by_key(|(id, one)| (one.rank, *id));
+        batch.sort_by_key(|(id, node)| (node.rank, *id));
         if !is_compromised {
-            next.truncate(RENEW_AT_ONCE.saturating_sub(asked.len()));
+            batch.truncate(RENEW_AT_ONCE.saturating_sub(renewing.len()));
         }
-        if next.is_empty() {
+        if batch.is_empty() {
             return RotationAction::Wait;
         }
-        RotationAction::Renew(next.into_iter().map(|(id, _)| (*id).clone()).collect())
+        RotationAction::Renew(batch.into_iter().map(|(id, _)| (*id).clone()).collect())
     }
 }
 

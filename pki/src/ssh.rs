@@ -33,8 +33,8 @@ impl Fingerprint {
 }
 
 impl fmt::Display for Fingerprint {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "SHA256:{}", STANDARD_NO_PAD.encode(self.0))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SHA256:{}", STANDARD_NO_PAD.encode(self.0))
     }
 }
 
@@ -58,7 +58,7 @@ pub fn verify(
 
 fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> {
     let body = bytes.strip_prefix(MAGIC)?.strip_prefix(&VERSION)?;
-    let ([key, said_namespace, reserved, hash, signature], []) = fields(body)? else { return None };
+    let ([key, signed_namespace, reserved, hash, signature], []) = fields(body)? else { return None };
     let hashed = match hash {
         b"sha256" => digest(&SHA256, message),
         b"sha512" => digest(&SHA512, message),
@@ -67,7 +67,7 @@ fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> 
     let parts = [namespace.as_bytes(), reserved, hash, hashed.as_ref()];
     let signed: Vec<u8> =
         MAGIC.iter().copied().chain(parts.into_iter().flat_map(with_length)).collect();
-    let is_valid = said_namespace == namespace.as_bytes() && is_valid(key, signature, &signed)?;
+    let is_valid = signed_namespace == namespace.as_bytes() && is_valid(key, signature, &signed)?;
     digest(&SHA256, key).as_ref().try_into().ok().filter(|_| is_valid).map(Fingerprint)
 }
 

@@ -51,7 +51,7 @@ impl TokenSecret {
         }
         let pairs = self.expose().iter().zip(other);
         // `black_box` keeps the compiler from exiting the loop at the first difference.
-        black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right)))) == 0
+        black_box(pairs.fold(0, |diff, (left, right)| black_box(diff | (left ^ right)))) == 0
     }
 }
 
@@ -124,20 +124,20 @@ mod tests {
         let text = token().to_text();
         assert_eq!(text.len(), 85);
         assert_eq!(text.as_str(), TEXT);
-        let read = JoinToken::parse(&text).unwrap();
-        assert_eq!(read.root, token().root);
-        assert_eq!(read.secret.expose(), &[3; SECRET_BYTES]);
-        assert_eq!(read.root.bytes(), digest::digest(&digest::SHA256, b"pem").as_ref());
+        let parsed = JoinToken::parse(&text).unwrap();
+        assert_eq!(parsed.root, token().root);
+        assert_eq!(parsed.secret.expose(), &[3; SECRET_BYTES]);
+        assert_eq!(parsed.root.bytes(), digest::digest(&digest::SHA256, b"pem").as_ref());
     }
 
     #[test]
     fn secret_equals_only_identical_bytes() {
         let secret = TokenSecret::new([3; SECRET_BYTES]);
         assert!(secret.equals(&[3; SECRET_BYTES]));
-        for place in 0..SECRET_BYTES {
+        for index in 0..SECRET_BYTES {
             let mut other = [3; SECRET_BYTES];
-            other[place] ^= 0x80;
-            assert!(!secret.equals(&other), "byte {place}");
+            other[index] ^= 0x80;
+            assert!(!secret.equals(&other), "byte {index}");
         }
         assert!(!secret.equals(&[2; SECRET_BYTES]), "identical differences must not cancel out");
         for other in [&[][..], &[3; SECRET_BYTES - 1], &[3; SECRET_BYTES + 1]] {
@@ -148,8 +148,8 @@ mod tests {
     #[test]
     fn digest_depends_on_secret_and_cluster() {
         let digest = |n, cluster| TokenSecret::new([n; SECRET_BYTES]).digest(cluster);
-        let known = u64::from_str_radix("5871d968dfdba9d1", 16).unwrap();
-        assert_eq!(digest(3, "c")[..8], known.to_be_bytes(), "the digest must stay stable");
+        let expected = u64::from_str_radix("5871d968dfdba9d1", 16).unwrap();
+        assert_eq!(digest(3, "c")[..8], expected.to_be_bytes(), "the digest must stay stable");
         assert_ne!(digest(3, "c"), digest(4, "c"));
         assert_ne!(digest(3, "c"), digest(3, "d"));
     }

@@ -49,8 +49,8 @@ impl HttpsUrl {
             None => (rest, "/".to_owned()),
         };
         let (host, port) = parts(authority).ok_or(UrlError::Port)?;
-        let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte);
-        if host.is_empty() || !host.bytes().all(is_part) {
+        let is_host_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte);
+        if host.is_empty() || !host.bytes().all(is_host_char) {
             return Err(UrlError::Host);
         }
         let text = text.to_owned();
@@ -85,14 +85,14 @@ impl HttpsUrl {
 }
 
 impl fmt::Debug for HttpsUrl {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.text, to)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.text, f)
     }
 }
 
 impl fmt::Display for HttpsUrl {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str(&self.text)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn invalid_urls_are_rejected() {
-        let long = format!("https://a/{}", "a".repeat(URL_BYTES_MAX));
+        let long_url = format!("https://a/{}", "a".repeat(URL_BYTES_MAX));
         for (text, expected) in [
             ("", UrlError::Scheme),
             ("http://ca/", UrlError::Scheme),
@@ -161,7 +161,7 @@ mod tests {
             ("https://ca/a b", UrlError::Character),
             ("https://ca/a\r\nHost: b", UrlError::Character),
             ("https://ca/#a", UrlError::Character),
-            (&long, UrlError::TooLong { bytes: long.len() }),
+            (&long_url, UrlError::TooLong { bytes: long_url.len() }),
         ] {
             assert_eq!(HttpsUrl::parse(text), Err(expected), "{text:?}");
         }

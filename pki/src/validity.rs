@@ -49,18 +49,18 @@ mod tests {
     fn first_certificate_is_found_in_surrounding_text() {
         // 2026-12-17T16:54:41Z, 2046-12-12T16:54:41Z
         let first = Validity { not_before_secs: 1_797_526_481, not_after_secs: 2_428_246_481 };
-        for (text, what) in [
+        for (text, case) in [
             (FIRST.to_owned(), "alone"),
             (FIRST.trim_end().to_owned(), "no trailing newline"),
             (FIRST.replace('\n', "\r\n"), "CRLF line endings"),
             (format!("{FIRST}{SECOND}"), "a chain"),
             (format!("{KEY}subject=CN=a\n{FIRST}"), "after its key"),
         ] {
-            assert_eq!(Validity::of_first(text.as_bytes()), Some(first), "{what}");
+            assert_eq!(Validity::of_first(text.as_bytes()), Some(first), "{case}");
         }
-        let digits_gone = FIRST.lines().take(3).collect::<Vec<_>>().join("\n");
+        let truncated = FIRST.lines().take(3).collect::<Vec<_>>().join("\n");
         for text in
-            ["", KEY, "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----", &digits_gone]
+            ["", KEY, "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----", &truncated]
         {
             assert_eq!(Validity::of_first(text.as_bytes()), None, "{text}");
         }

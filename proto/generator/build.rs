@@ -51,8 +51,8 @@ fn main() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
     let files = FILES.iter().map(|file| root.join(file));
     let set = protox::compile(files, [&root]).expect("the .proto files should compile");
-    let out = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
-    std::fs::write(Path::new(&out).join("shapes.rs"), shapes(&set))
+    let out_dir = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
+    std::fs::write(Path::new(&out_dir).join("shapes.rs"), shapes(&set))
         .expect("OUT_DIR should be writable");
     prost_build::Config::new()
         .btree_map(["."])
@@ -97,7 +97,7 @@ fn shapes(set: &FileDescriptorSet) -> String {
     let mut code = String::new();
     for file in &set.file {
         let is_for_peers = file.name().ends_with("/peers.proto");
-        let most = if is_for_peers { "STORED" } else { "MESSAGE" };
+        let limit_prefix = if is_for_peers { "STORED" } else { "MESSAGE" };
         for message in &file.message_type {
             let name = format!(".{}.{}", file.package(), message.name());
             let path = rust_path(&name);
@@ -110,7 +110,7 @@ fn shapes(set: &FileDescriptorSet) -> String {
                 fields!(message).filter_map(|field| field_of(&field, &maps)).collect();
             writeln!(
                 code,
-                "impl Bounded for {path} {{ const MEMORY_BYTES_MAX: usize = {most}_MEMORY_BYTES_MAX; \
+                "impl Bounded for {path} {{ const MEMORY_BYTES_MAX: usize = {limit_prefix}_MEMORY_BYTES_MAX; \
                  const SHAPE: &'static Shape = \
                  &Shape {{ bytes: size_of::<{path}>(), fields: &[{fields}] }}; }}"
             )
@@ -145,8 +145,8 @@ fn map_of(entry: &[Field]) -> String {
         _ => "size_of::<u64>()".to_owned(),
     });
     let bytes = bytes.collect::<Vec<_>>().join(" + ");
-    let none = BTreeMap::new();
-    let fields: String = entry.iter().filter_map(|field| field_of(field, &none)).collect();
+    let no_maps = BTreeMap::new();
+    let fields: String = entry.iter().filter_map(|field| field_of(field, &no_maps)).collect();
     format!("&Shape {{ bytes: {bytes}, fields: &[{fields}] }}")
 }
 
@@ -159,7 +159,7 @@ fn shape_of(field: &Field) -> String {
 fn rust_path(name: &str) -> String {
     let parts = name.strip_prefix('.').and_then(|name| name.rsplit_once('.'));
     let (package, name) = parts.expect("type names are fully qualified");
-    let module = MODULES.iter().find(|(known, _)| *known == package);
+    let module = MODULES.iter().find(|(candidate, _)| *candidate == package);
     let (_, module) = module.expect("each package has a module");
     format!("{module}::{}", name.replace("CAC", "CaC"))
 }

@@ -17,7 +17,7 @@ macro_rules! words {
 
             /// Returns the variant with this display name.
             pub fn from_word(word: &str) -> Option<Self> {
-                [$(Self::$variant),+].into_iter().find(|known| known.word() == word)
+                [$(Self::$variant),+].into_iter().find(|variant| variant.word() == word)
             }
         }
     )+};

@@ -68,17 +68,17 @@ pub enum BoundError {
 }
 
 impl std::fmt::Display for BoundError {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::TooLarge(most) => {
-                let most = most >> 20;
+            Self::TooLarge(max_bytes) => {
+                let max_mib = max_bytes >> 20;
                 write!(
-                    out,
-                    "the message has too many elements and would use more than {most} MiB: split it into smaller ones"
+                    f,
+                    "the message has too many elements and would use more than {max_mib} MiB: split it into smaller ones"
                 )
             }
-            Self::Malformed => out.write_str("the message is not valid protobuf"),
-            Self::Protobuf(_) => out.write_str("the message does not match the expected type"),
+            Self::Malformed => f.write_str("the message is not valid protobuf"),
+            Self::Protobuf(_) => f.write_str("the message does not match the expected type"),
         }
     }
 }
@@ -102,15 +102,15 @@ pub fn decode_stored<M: Message + Bounded + Default>(bytes: impl Buf) -> Result<
     M::decode(bytes).map_err(BoundError::Protobuf)
 }
 
-/// Rejects a message that would use more than `most` bytes, not counting string and byte contents.
+/// Rejects a message that would use more than `max_bytes`, not counting string and byte contents.
 /// The estimate is never too low.
-pub fn bound<M: Bounded>(bytes: &[u8], most: usize) -> Result<(), BoundError> {
+pub fn bound<M: Bounded>(bytes: &[u8], max_bytes: usize) -> Result<(), BoundError> {
     if bytes.len() <= SMALL_BYTES {
         return Ok(());
     }
-    let mut room = MemoryBudget(most.saturating_sub(M::SHAPE.bytes));
-    room.message(M::SHAPE, bytes).map_err(|refused| match refused {
-        BudgetError::Full => BoundError::TooLarge(most),
+    let mut budget = MemoryBudget(max_bytes.saturating_sub(M::SHAPE.bytes));
+    budget.message(M::SHAPE, bytes).map_err(|error| match error {
+        BudgetError::Full => BoundError::TooLarge(max_bytes),
         BudgetError::Malformed => BoundError::Malformed,
     })
 }
@@ -131,12 +131,12 @@ impl MemoryBudget {
 
     fn message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
         // A bit set of the maps that already have an entry, indexed by field position.
-        let mut begun = 0_u64;
+        let mut started_maps = 0_u64;
         while !rest.is_empty() {
             let key = varint(&mut rest)?;
             let number = u32::try_from(key >> 3).map_err(|_| BudgetError::Malformed)?;
-            let place = shape.fields.iter().position(|(known, _)| *known == number);
-            let kind = place.map(|place| (place, shape.fields[place].1));
+            let index = shape.fields.iter().position(|(candidate, _)| *candidate == number);
+            let kind = index.map(|index| (index, shape.fields[index].1));
             match key & 7 {
                 0 => {
                     varint(&mut rest)?;
@@ -147,9 +147,9 @@ impl MemoryBudget {
                     let length = varint(&mut rest)?;
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = cut(&mut rest, length)?;
-                    if let Some((place, kind)) = kind {
-                        let is_first = begun >> place & 1 == 0;
-                        begun |= 1 << place;
+                    if let Some((index, kind)) = kind {
+                        let is_first = started_maps >> index & 1 == 0;
+                        started_maps |= 1 << index;
                         self.field(kind, is_first, bytes)?;
                     }
                     continue;
@@ -174,8 +174,8 @@ impl MemoryBudget {
                 self.message(shape, bytes)
             }
             Kind::Map(shape) => {
-                let room = if is_first { MAP_ROOM_FIRST } else { MAP_ROOM };
-                self.take(room * shape.bytes + BLOCK_BYTES)?;
+                let capacity = if is_first { MAP_ROOM_FIRST } else { MAP_ROOM };
+                self.take(capacity * shape.bytes + BLOCK_BYTES)?;
                 self.message(shape, bytes)
             }
             Kind::Text => self.text(bytes),
@@ -198,8 +198,8 @@ impl MemoryBudget {
 fn varint(rest: &mut &[u8]) -> Result<u64, BudgetError> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
-        let (byte, behind) = rest.split_first().ok_or(BudgetError::Malformed)?;
-        *rest = behind;
+        let (byte, remaining) = rest.split_first().ok_or(BudgetError::Malformed)?;
+        *rest = remaining;
         value |= u64::from(byte & 0x7f) << shift;
         if *byte < 0x80 {
             return Ok(value);
@@ -209,8 +209,8 @@ fn varint(rest: &mut &[u8]) -> Result<u64, BudgetError> {
 }
 
 fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], BudgetError> {
-    let (bytes, behind) = rest.split_at_checked(length).ok_or(BudgetError::Malformed)?;
-    *rest = behind;
+    let (bytes, remaining) = rest.split_at_checked(length).ok_or(BudgetError::Malformed)?;
+    *rest = remaining;
     Ok(bytes)
 }
 

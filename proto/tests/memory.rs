@@ -31,12 +31,12 @@ fn kib(name: &str) -> usize {
         .expect("the field should be a number of KiB")
 }
 
-/// Returns the peak resident memory during `run` in bytes, relative to the `start` baseline.
-fn taken(start: usize, run: impl FnOnce()) -> usize {
+/// Returns the peak resident memory during `run` in bytes, relative to the `baseline` baseline.
+fn taken(baseline: usize, run: impl FnOnce()) -> usize {
     // Reset the high-water mark.
     fs::write("/proc/self/clear_refs", "5").expect("a process can reset its own high-water mark");
     run();
-    kib("VmHWM:").saturating_sub(start) << 10
+    kib("VmHWM:").saturating_sub(baseline) << 10
 }
 
 /// A test case whose message wraps many copies of one element.
@@ -50,14 +50,14 @@ struct Row {
 
 impl Row {
     fn of<M: Message + Bounded + Default>(
-        what: &'static str,
+        name: &'static str,
         element: &[u8],
         wrap: fn(Vec<u8>) -> Vec<u8>,
     ) -> Self {
         let bound = |bytes: &[u8]| bound::<M>(bytes, STORED_MEMORY_BYTES_MAX);
         let read =
             |bytes: &[u8]| drop(M::decode(bytes).expect("the message should be valid protobuf"));
-        Self { what, element: element.to_vec(), wrap, bound, read }
+        Self { what: name, element: element.to_vec(), wrap, bound, read }
     }
 
     fn message(&self, elements: usize) -> Vec<u8> {
@@ -70,55 +70,55 @@ impl Row {
 
     /// Finds the largest such message that is within the limit.
     fn largest(&self) -> Vec<u8> {
-        let mut fits = 0;
-        let mut past = self.elements_max();
-        assert!(matches!((self.bound)(&self.message(past)), Err(BoundError::TooLarge(_))));
-        while past - fits > 1 {
-            let half = fits.midpoint(past);
-            if (self.bound)(&self.message(half)).is_ok() { fits = half } else { past = half }
+        let mut low = 0;
+        let mut high = self.elements_max();
+        assert!(matches!((self.bound)(&self.message(high)), Err(BoundError::TooLarge(_))));
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            if (self.bound)(&self.message(middle)).is_ok() { low = middle } else { high = middle }
         }
-        self.message(fits)
+        self.message(low)
     }
 }
 
 fn rows() -> Vec<Row> {
     use stored::{Entry, SnapshotRecord};
-    let held = field(2, &field(3, &field(1, b"")));
+    let report = field(2, &field(3, &field(1, b"")));
     vec![
-        Row::of::<Entry>("values", &field(2, b""), |all| field(2, &field(11, &all))),
+        Row::of::<Entry>("values", &field(2, b""), |elements| field(2, &field(11, &elements))),
         // A map allocates space for eleven entries when its first entry is inserted.
-        Row::of::<Entry>("values with a label", &field(2, &field(3, b"")), |all| {
-            field(2, &field(11, &all))
+        Row::of::<Entry>("values with a label", &field(2, &field(3, b"")), |elements| {
+            field(2, &field(11, &elements))
         }),
-        Row::of::<Entry>("texts", &field(2, b"a"), |all| field(2, &field(19, &all))),
-        Row::of::<Entry>("reports with one held version each", &held, |all| {
-            field(2, &field(16, &all))
+        Row::of::<Entry>("texts", &field(2, b"a"), |elements| field(2, &field(19, &elements))),
+        Row::of::<Entry>("reports with one held version each", &report, |elements| {
+            field(2, &field(16, &elements))
         }),
-        Row::of::<Entry>("numbers", &[1], |all| field(3, &field(1, &field(1, &all)))),
-        Row::of::<SnapshotRecord>("versions", &field(5, b""), |all| field(4, &all)),
-        Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |all| {
-            field(7, &field(2, &field(2, &all)))
+        Row::of::<Entry>("numbers", &[1], |elements| field(3, &field(1, &field(1, &elements)))),
+        Row::of::<SnapshotRecord>("versions", &field(5, b""), |elements| field(4, &elements)),
+        Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |elements| {
+            field(7, &field(2, &field(2, &elements)))
         }),
-        Row::of::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |all| all),
-        Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |all| all),
+        Row::of::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |elements| elements),
+        Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |elements| elements),
     ]
 }
 
 // Covers case 52 in docs/attacks.md.
 #[test]
 fn decoding_stays_within_the_memory_limit() {
-    let start = kib("VmRSS:");
+    let baseline = kib("VmRSS:");
     for row in rows() {
         let largest = row.largest();
-        let taken = taken(start, || (row.read)(&largest));
-        println!("{}: a {} KiB message used {} MiB", row.what, largest.len() >> 10, taken >> 20);
-        assert!(taken < TAKEN_MAX, "{}: {taken} bytes", row.what);
+        let used_bytes = taken(baseline, || (row.read)(&largest));
+        println!("{}: a {} KiB message used {} MiB", row.what, largest.len() >> 10, used_bytes >> 20);
+        assert!(used_bytes < TAKEN_MAX, "{}: {used_bytes} bytes", row.what);
     }
     // As a control, check that unbounded decoding does exceed the limit.
     for row in rows().iter().take(2) {
         let message = row.message(row.elements_max());
-        let taken = taken(start, || (row.read)(&message));
-        println!("{}: {} MiB without a bound", row.what, taken >> 20);
-        assert!(taken > TAKEN_MAX, "{}: {taken} bytes", row.what);
+        let used_bytes = taken(baseline, || (row.read)(&message));
+        println!("{}: {} MiB without a bound", row.what, used_bytes >> 20);
+        assert!(used_bytes > TAKEN_MAX, "{}: {used_bytes} bytes", row.what);
     }
 }

@@ -48,11 +48,11 @@ struct Signer {
 
 fn params(name: &str, lifetime: Duration) -> CertificateParams {
     let now = Duration::from_secs(coffer_os::clock::now().secs());
-    let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
+    let to_datetime = |since_epoch: Duration| rcgen::date_time_ymd(1970, 1, 1) + since_epoch;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (moment(now - DAY / 24), moment(now + lifetime));
+    (params.not_before, params.not_after) = (to_datetime(now - DAY / 24), to_datetime(now + lifetime));
     params.use_authority_key_identifier_extension = true;
     params
 }
@@ -73,10 +73,10 @@ impl Authority {
         let scratch = Scratch::new();
         std::fs::write(scratch.path("root.pem"), certificate.pem())
             .expect("the scratch directory should be writable");
-        let mut own = params("an external CA", DAY);
-        own.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
+        let mut server_params = params("an external CA", DAY);
+        server_params.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
         let key = KeyPair::generate().expect("key generation should succeed");
-        let chain = vec![own.signed_by(&key, &root).expect("signing should succeed").der().clone()];
+        let chain = vec![server_params.signed_by(&key, &root).expect("signing should succeed").der().clone()];
         let acceptor = TlsAcceptor::from(Arc::new(config(chain, &key)));
         let signed = Arc::new(AtomicUsize::new(0));
         let signer = Arc::new(Signer { root, impostor, signed: Arc::clone(&signed) });
@@ -125,10 +125,10 @@ async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, signer: Arc<S
 /// Handles one request.
 async fn serve(acceptor: TlsAcceptor, signer: Arc<Signer>, stream: TcpStream) -> io::Result<()> {
     let mut stream = acceptor.accept(stream).await?;
-    let mut asked = Vec::new();
+    let mut request = Vec::new();
     let (head, body) = loop {
-        stream.read_buf(&mut asked).await?;
-        let text = String::from_utf8_lossy(&asked).into_owned();
+        stream.read_buf(&mut request).await?;
+        let text = String::from_utf8_lossy(&request).into_owned();
         let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         if length.and_then(|length| length.parse().ok()) == Some(body.len()) {
@@ -140,15 +140,15 @@ async fn serve(acceptor: TlsAcceptor, signer: Arc<Signer>, stream: TcpStream) ->
         return std::future::pending().await;
     }
     let status = if path == "/broken" { "500 Internal Server Error" } else { "200 OK" };
-    let answer = signer.answer(path, &serde_json::from_str(&body)?);
-    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", answer.len());
+    let response = signer.answer(path, &serde_json::from_str(&body)?);
+    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", response.len());
     stream.write_all(head.as_bytes()).await?;
-    stream.write_all(answer.as_bytes()).await?;
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await
 }
 
 impl Signer {
-    fn answer(&self, path: &str, asked: &Value) -> String {
+    fn answer(&self, path: &str, body: &Value) -> String {
         match path {
             "/huge" => return " ".repeat(HUGE),
             "/refuses" => {
@@ -159,11 +159,11 @@ impl Signer {
         }
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let request =
-            CertificateSigningRequestParams::from_pem(&text(&asked["certificate_request"]));
+            CertificateSigningRequestParams::from_pem(&text(&body["certificate_request"]));
         let request = request.expect("the CSR should be valid");
         let mut params = params("", 90 * DAY);
         params.distinguished_name = DistinguishedName::new();
-        let subject = &asked["subject"];
+        let subject = &body["subject"];
         for (kind, value) in [
             (DnType::OrganizationName, &subject["names"][0]["O"]),
             (DnType::OrganizationalUnitName, &subject["names"][0]["OU"]),
@@ -171,16 +171,16 @@ impl Signer {
         ] {
             params.distinguished_name.push(kind, text(value));
         }
-        let hosts = asked["hosts"].as_array().into_iter().flatten();
-        let named = |host: &Value| {
+        let hosts = body["hosts"].as_array().into_iter().flatten();
+        let host_name = |host: &Value| {
             let is_node = *host == subject["CN"] && path == "/other-node";
             if is_node { "another".to_owned() } else { text(host) }
         };
         let hosts = hosts.map(|host| {
-            SanType::DnsName(named(host).try_into().expect("the host should be a valid DNS name"))
+            SanType::DnsName(host_name(host).try_into().expect("the host should be a valid DNS name"))
         });
         params.subject_alt_names = hosts.collect();
-        if asked["profile"] == "CA" {
+        if body["profile"] == "CA" {
             return self.cross_sign(params, subject, &request.public_key);
         }
         params.is_ca = IsCa::ExplicitNoCa;
@@ -188,10 +188,10 @@ impl Signer {
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let own = KeyPair::generate().expect("key generation should succeed");
+        let other_key = KeyPair::generate().expect("key generation should succeed");
         let (mut key, mut issuer): (&dyn PublicKeyData, _) = (&request.public_key, &self.root);
         match path {
-            "/other-key" => key = &own,
+            "/other-key" => key = &other_key,
             "/other-node" => params.distinguished_name.push(DnType::CommonName, "another"),
             "/other-names" => params.subject_alt_names.truncate(1),
             "/other-root" => issuer = &self.impostor,

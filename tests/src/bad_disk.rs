@@ -85,21 +85,21 @@ impl Shared {
 
     /// Completes or fails a flush, and sends the reply.
     fn finish(&self, PendingFlush { ino, is_directory, reply }: PendingFlush) {
-        let fails = {
+        let should_fail = {
             let mut faults = lock(&self.faults);
-            let fails = faults.is_off || faults.fails_flushes > 0;
+            let should_fail = faults.is_off || faults.fails_flushes > 0;
             faults.fails_flushes = faults.fails_flushes.saturating_sub(1);
-            fails
+            should_fail
         };
         let mut files = lock(&self.files);
-        match (fails, is_directory) {
+        match (should_fail, is_directory) {
             (true, true) => {}
             (true, false) => files.lose(ino),
             (false, true) => files.mark_directory_flushed(ino),
             (false, false) => files.mark_flushed(ino),
         }
         drop(files);
-        if fails { reply.error(Errno::EIO) } else { reply.ok() }
+        if should_fail { reply.error(Errno::EIO) } else { reply.ok() }
     }
 }
 
@@ -117,28 +117,28 @@ impl BadDisk {
         needs::root();
         needs::fuse();
         let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
-        let below = node.scratch().path("below");
-        for folder in [&below, &node.state_dir()] {
-            std::fs::create_dir(folder).expect("the scratch directory should be writable");
-            let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-            std::fs::set_permissions(folder, closed)
+        let backing_dir = node.scratch().path("below");
+        for dir in [&backing_dir, &node.state_dir()] {
+            std::fs::create_dir(dir).expect("the scratch directory should be writable");
+            let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+            std::fs::set_permissions(dir, owner_only)
                 .expect("the scratch directory should be writable");
         }
-        Self::mount(device.into(), &below, node.state_dir())
+        Self::mount(device.into(), &backing_dir, node.state_dir())
     }
 
-    fn mount(device: OwnedFd, below: &Path, at: PathBuf) -> Self {
+    fn mount(device: OwnedFd, backing_dir: &Path, mount_point: PathBuf) -> Self {
         let options = format!(
             "fd={},rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions",
             device.as_raw_fd()
         );
         let options = CString::new(options).expect("the options contain no NUL byte");
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        rustix::mount::mount(BAD_DISK, &at, "fuse", flags, options.as_c_str())
+        rustix::mount::mount(BAD_DISK, &mount_point, "fuse", flags, options.as_c_str())
             .expect("mounting as root should succeed");
         let shared = Arc::new(Shared {
             faults: Mutex::default(),
-            files: Mutex::new(Files::below(below)),
+            files: Mutex::new(Files::below(backing_dir)),
             waiting: Mutex::default(),
             countdown: Mutex::default(),
         });
@@ -147,7 +147,7 @@ impl BadDisk {
         config.acl = SessionACL::All;
         let session = Session::from_fd(server, device, SessionACL::All, config);
         let session = session.and_then(Session::spawn).expect("the FUSE handshake should succeed");
-        Self { shared, at, session: Some(session) }
+        Self { shared, at: mount_point, session: Some(session) }
     }
 
     /// Changes the active faults. Blocked flushes complete if the disk no longer hangs.
@@ -155,7 +155,7 @@ impl BadDisk {
         change(&mut lock(&self.shared.faults));
         if !self.shared.faults().hangs {
             let waiting = std::mem::take(&mut *lock(&self.shared.waiting));
-            waiting.into_iter().for_each(|one| self.shared.finish(one));
+            waiting.into_iter().for_each(|flush| self.shared.finish(flush));
         }
     }
 

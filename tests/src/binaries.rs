@@ -35,16 +35,16 @@ fn link_programs() -> PathBuf {
     let dir = profile_dir().join("under-test");
     fs::create_dir_all(&dir).expect("the target directory should be writable");
     for name in ["coffer", "cofferd"] {
-        let built = profile_dir().join(format!("{name}-under-test"));
+        let binary = profile_dir().join(format!("{name}-under-test"));
         let link = dir.join(name);
         let inode = |path: &Path| fs::metadata(path).map(|metadata| metadata.ino()).ok();
-        if inode(&link).is_none() || inode(&link) != inode(&built) {
+        if inode(&link).is_none() || inode(&link) != inode(&binary) {
             // Replace the link atomically, because other test processes may be doing the same.
-            let draft = dir.join(random_name());
-            fs::hard_link(&built, &draft).expect("cargo should have built the binary");
-            fs::rename(&draft, &link).expect("the target directory should be writable");
+            let temp_link = dir.join(random_name());
+            fs::hard_link(&binary, &temp_link).expect("cargo should have built the binary");
+            fs::rename(&temp_link, &link).expect("the target directory should be writable");
             // A rename between two links to the same file leaves both.
-            fs::remove_file(&draft).ok();
+            fs::remove_file(&temp_link).ok();
         }
     }
     dir

@@ -50,9 +50,9 @@ pub fn join(node: &Node, other: &Node, token: &str) -> Run {
 #[track_caller]
 pub fn add_worker(node: &Node, manager: &Node) -> String {
     join(node, manager, &token(manager, "worker")).assert_ok();
-    let own = id(node);
-    wait_listed(manager, &own, "Ready");
-    own
+    let node_id = id(node);
+    wait_listed(manager, &node_id, "Ready");
+    node_id
 }
 
 /// Returns whether a node is a worker that has a session with the managers.
@@ -80,8 +80,8 @@ pub fn id(node: &Node) -> String {
 }
 
 /// Returns a string field from a JSON response.
-pub fn text(answer: &Value, field: &str) -> String {
-    answer[field].as_str().unwrap_or_default().to_owned()
+pub fn text(response: &Value, field: &str) -> String {
+    response[field].as_str().unwrap_or_default().to_owned()
 }
 
 /// Returns the index of the node that reports itself as leader, which implies that it heard from a
@@ -89,8 +89,8 @@ pub fn text(answer: &Value, field: &str) -> String {
 pub fn leader_of(nodes: &[&Node]) -> Option<usize> {
     nodes.iter().position(|node| {
         status(node).is_some_and(|status| {
-            let own = text(&status, "NodeID");
-            !own.is_empty() && own == text(&status, "LeaderID")
+            let node_id = text(&status, "NodeID");
+            !node_id.is_empty() && node_id == text(&status, "LeaderID")
         })
     })
 }
@@ -105,37 +105,37 @@ pub fn leader(nodes: &[&Node]) -> usize {
 pub fn voters(node: &Node) -> usize {
     let status = status(node);
     let managers = status.as_ref().and_then(|status| status["Managers"].as_array());
-    managers.map_or(0, |all| all.iter().filter(|one| one["Voter"] == true).count())
+    managers.map_or(0, |managers| managers.iter().filter(|manager| manager["Voter"] == true).count())
 }
 
 /// Demotes a manager and waits until it is no longer a voter. Stopping it any earlier could break
 /// the quorum.
 #[track_caller]
-pub fn demote(by: &Node, id: &str) {
-    let before = voters(by);
-    by.coffer(&["node", "demote", id]).assert_ok();
-    wait_until("the manager is no longer a voter", || voters(by) < before);
+pub fn demote(manager: &Node, id: &str) {
+    let before = voters(manager);
+    manager.coffer(&["node", "demote", id]).assert_ok();
+    wait_until("the manager is no longer a voter", || voters(manager) < before);
 }
 
-/// Returns a node's status as listed by `by`, such as "Ready Reachable". Empty if the node is not
-/// listed.
-pub fn listed(by: &Node, id: &str) -> String {
+/// Returns a node's status as listed by `manager`, such as "Ready Reachable". Empty if the node is
+/// not listed.
+pub fn listed(manager: &Node, id: &str) -> String {
     let format = "{{.ID}} {{.Status}} {{.ManagerStatus}}";
-    let lines = by.coffer(&["node", "ls", "--format", format]).stdout;
+    let lines = manager.coffer(&["node", "ls", "--format", format]).stdout;
     let line = lines.lines().find_map(|line| line.strip_prefix(id));
     line.unwrap_or_default().trim().to_owned()
 }
 
-/// Waits until `by` lists a node with the expected status.
+/// Waits until `manager` lists a node with the expected status.
 #[track_caller]
-pub fn wait_listed(by: &Node, id: &str, expected: &str) {
-    wait_until(&format!("{id} is {expected:?}"), || listed(by, id) == expected);
+pub fn wait_listed(manager: &Node, id: &str, expected: &str) {
+    wait_until(&format!("{id} is {expected:?}"), || listed(manager, id) == expected);
 }
 
 /// Returns a manager's data key status, or `None` if it does not respond.
 pub fn keys(node: &Node) -> Option<KeyStatus> {
-    let answer = Wire::of(node).call("/coffer.v1.Swarm/KeyStatus", Vec::new()).ok()?;
-    KeyStatusResponse::decode(&answer[..]).ok()?.status
+    let response = Wire::of(node).call("/coffer.v1.Swarm/KeyStatus", Vec::new()).ok()?;
+    KeyStatusResponse::decode(&response[..]).ok()?.status
 }
 
 /// Waits until all nodes use the same data key with an epoch after `before`, and have dropped all
@@ -143,13 +143,13 @@ pub fn keys(node: &Node) -> Option<KeyStatus> {
 #[track_caller]
 pub fn wait_for_newer_key(nodes: &[&Node], before: u32) -> u32 {
     wait_for("all nodes to use a newer data key", || {
-        let all: Option<Vec<_>> = nodes.iter().map(|node| keys(node)).collect();
-        let all = all?;
-        let epoch = all[0].epoch;
-        let is_done = |one: &KeyStatus| {
-            let is_alone = one.epochs_kept.iter().min() == Some(&epoch);
-            one.epoch == epoch && one.values_left == 0 && is_alone
+        let statuses: Option<Vec<_>> = nodes.iter().map(|node| keys(node)).collect();
+        let statuses = statuses?;
+        let epoch = statuses[0].epoch;
+        let is_done = |status: &KeyStatus| {
+            let has_no_older_keys = status.epochs_kept.iter().min() == Some(&epoch);
+            status.epoch == epoch && status.values_left == 0 && has_no_older_keys
         };
-        (epoch > before && all.iter().all(is_done)).then_some(epoch)
+        (epoch > before && statuses.iter().all(is_done)).then_some(epoch)
     })
 }

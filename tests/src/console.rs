@@ -91,8 +91,8 @@ impl Console {
     pub fn post(&self, path: &str, fields: &[(&str, &str)]) -> Response {
         let encode = |text: &str| text.bytes().map(|b| format!("%{b:02X}")).collect::<String>();
         let pairs = fields.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value)));
-        let kind = "Content-Type: application/x-www-form-urlencoded";
-        let headers = format!("{}Origin: http://{}\r\n{kind}\r\n", self.headers(), self.addr);
+        let content_type = "Content-Type: application/x-www-form-urlencoded";
+        let headers = format!("{}Origin: http://{}\r\n{content_type}\r\n", self.headers(), self.addr);
         let body = pairs.collect::<Vec<_>>().join("&");
         self.send(&format!("POST {}{path}", self.base), &headers, &body)
     }
@@ -103,9 +103,9 @@ impl Console {
     }
 
     /// Sends a method and target with exactly these headers. HTTP/1.0 avoids chunked responses.
-    pub fn send(&self, line: &str, headers: &str, body: &str) -> Response {
+    pub fn send(&self, request_line: &str, headers: &str, body: &str) -> Response {
         let length = body.len();
-        let request = format!("{line} HTTP/1.0\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
+        let request = format!("{request_line} HTTP/1.0\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
         let response = exchange(&self.addr, request.as_bytes()).unwrap();
         let (head, body) = response.split_once("\r\n\r\n").expect("the console should respond");
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
@@ -146,8 +146,8 @@ impl Response {
 
     /// Returns `NAME=VALUE` for each cookie that the response sets.
     pub fn cookies(&self) -> Vec<String> {
-        let set = self.head.lines().filter_map(|line| line.strip_prefix("set-cookie: "));
-        set.map(|cookie| cookie.split(';').next().unwrap().to_owned()).collect()
+        let cookies = self.head.lines().filter_map(|line| line.strip_prefix("set-cookie: "));
+        cookies.map(|cookie| cookie.split(';').next().unwrap().to_owned()).collect()
     }
 
     /// Returns the body as `text` does.
@@ -172,16 +172,16 @@ impl EventStream {
         (!event.is_empty()).then_some(event)
     }
 
-    /// Returns the next event that has `wanted` in its source or in its text.
+    /// Returns the next event that has `needle` in its source or in its text.
     #[track_caller]
-    pub fn wait_for(&mut self, wanted: &str) -> String {
+    pub fn wait_for(&mut self, needle: &str) -> String {
         let start = Instant::now();
         while let Some(event) = self.event().filter(|_| start.elapsed() < WAIT_TIMEOUT) {
-            if event.contains(wanted) || text(&event.replace("\ndata:", "\n")).contains(wanted) {
+            if event.contains(needle) || text(&event.replace("\ndata:", "\n")).contains(needle) {
                 return event;
             }
         }
-        panic!("the stream did not send {wanted:?}, only: {}", self.received);
+        panic!("the stream did not send {needle:?}, only: {}", self.received);
     }
 }
 

@@ -49,18 +49,18 @@ impl<'a> StartingDaemon<'a> {
     pub fn ready(self) -> Daemon<'a> {
         match self.try_ready() {
             Ok(daemon) => daemon,
-            Err(ended) => panic!("cofferd exited: {}\n{}", ended.status, ended.log),
+            Err(exited) => panic!("cofferd exited: {}\n{}", exited.status, exited.log),
         }
     }
 
     fn try_ready(self) -> Result<Daemon<'a>, ExitedDaemon> {
         let Self { mut daemon, systemd } = self;
         let start = Instant::now();
-        let mut word = [0; 64];
+        let mut message = [0; 64];
         loop {
             if systemd
-                .recv(&mut word)
-                .is_ok_and(|length| word.starts_with(b"READY=1") && length == 7)
+                .recv(&mut message)
+                .is_ok_and(|length| message.starts_with(b"READY=1") && length == 7)
             {
                 return Ok(daemon);
             }
@@ -92,14 +92,14 @@ impl<'a> Daemon<'a> {
 
     /// Starts the daemon without waiting for it.
     pub fn spawn(node: &'a Node, mut command: Command) -> StartingDaemon<'a> {
-        let notify = node.scratch().path("notify");
-        fs::remove_file(&notify).ok();
+        let notify_path = node.scratch().path("notify");
+        fs::remove_file(&notify_path).ok();
         let systemd =
-            UnixDatagram::bind(&notify).expect("the scratch directory should be writable");
+            UnixDatagram::bind(&notify_path).expect("the scratch directory should be writable");
         systemd.set_read_timeout(Some(Duration::from_millis(5))).expect("the timeout is nonzero");
         let log = node.scratch().path("cofferd.err");
         let log_start = fs::read(&log).map_or(0, |bytes| bytes.len());
-        let file = |name| {
+        let open_log = |name| {
             let path = node.scratch().path(name);
             File::options()
                 .create(true)
@@ -107,8 +107,8 @@ impl<'a> Daemon<'a> {
                 .open(path)
                 .expect("the scratch directory should be writable")
         };
-        command.env("NOTIFY_SOCKET", &notify).stdin(Stdio::null());
-        command.stdout(file("cofferd.out")).stderr(file("cofferd.err"));
+        command.env("NOTIFY_SOCKET", &notify_path).stdin(Stdio::null());
+        command.stdout(open_log("cofferd.out")).stderr(open_log("cofferd.err"));
         let child = command.spawn().expect("cofferd should start");
         StartingDaemon { daemon: Self { node, child, log, log_start }, systemd }
     }
@@ -135,7 +135,7 @@ impl<'a> Daemon<'a> {
         let entries = fs::read_dir(format!("/proc/{pid}/fd")).expect("the daemon exists");
         entries
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-            .filter_map(|number| pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok())
+            .filter_map(|fd| pidfd_getfd(&process, fd, PidfdGetfdFlags::empty()).ok())
             .map(TcpStream::from)
             .filter(|connection| connection.peer_addr().is_ok())
             .collect()
@@ -176,17 +176,17 @@ impl<'a> Daemon<'a> {
     #[track_caller]
     pub fn stop(self) {
         let node = self.node;
-        let ended = self.stop_with(Signal::TERM);
-        assert!(ended.status.success(), "{}\n{}", ended.status, ended.log);
+        let exited = self.stop_with(Signal::TERM);
+        assert!(exited.status.success(), "{}\n{}", exited.status, exited.log);
         node.assert_nothing_runs();
     }
 
     /// Fails the test if one of the daemon's threads panicked, which the process often survives.
     fn assert_no_panic(&self) {
         let log = fs::read(&self.log).unwrap_or_default();
-        let own = String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default());
-        let has_panicked = own.contains("panicked at");
-        assert!(!has_panicked || self.node.may_panic(), "cofferd panicked:\n{own}");
+        let recent_log = String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default());
+        let has_panicked = recent_log.contains("panicked at");
+        assert!(!has_panicked || self.node.may_panic(), "cofferd panicked:\n{recent_log}");
     }
 
     #[track_caller]
@@ -202,13 +202,13 @@ impl<'a> Daemon<'a> {
 #[track_caller]
 fn wait_for_exit(family: &BTreeSet<Process>) {
     wait_until_none("cofferd processes", || {
-        family.iter().filter(|one| one.is_alive()).collect::<Vec<_>>()
+        family.iter().filter(|process| process.is_alive()).collect::<Vec<_>>()
     });
 }
 
 impl Drop for Daemon<'_> {
     fn drop(&mut self) {
-        if self.child.try_wait().is_ok_and(|ended| ended.is_some()) {
+        if self.child.try_wait().is_ok_and(|status| status.is_some()) {
             if std::thread::panicking() {
                 eprintln!("cofferd exited before the test finished:\n{}", self.log());
             } else {

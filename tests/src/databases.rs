@@ -37,8 +37,8 @@ impl Database {
 
     /// Starts the server with its earlier data, and waits until it accepts logins.
     pub fn start(&mut self) {
-        let data = self.data.folder().to_str().unwrap();
-        let mut serve = self.command(&["serve", data, &self.host, PORT]);
+        let data_dir = self.data.folder().to_str().unwrap();
+        let mut serve = self.command(&["serve", data_dir, &self.host, PORT]);
         self.server = Some(serve.stdin(Stdio::piped()).spawn().unwrap());
         wait_until("the database starts", || self.login("rotator", ADMIN_PASSWORD).code == Some(0));
     }
@@ -77,8 +77,8 @@ impl Database {
 
     /// Returns the server's log, followed by its statement log if that is separate.
     pub fn log(&self) -> String {
-        let read = |name| fs::read_to_string(self.data.path(name)).unwrap_or_default();
-        ["server.log", "statements.log"].map(read).concat()
+        let read_log = |name| fs::read_to_string(self.data.path(name)).unwrap_or_default();
+        ["server.log", "statements.log"].map(read_log).concat()
     }
 
     /// Returns a command that runs an action of `databases/run`.
@@ -114,7 +114,7 @@ pub fn is_refusal(error: &str) -> bool {
 pub fn with_clients(databases: &[Database], shared: &Scratch) -> Command {
     let mut script = vec![format!("mount --bind \"$0\" {MOUNT_POINT}")];
     script.push(format!("install \"$1\"/* {MOUNT_POINT}"));
-    script.extend(databases.iter().map(|one| format!("{} install {MOUNT_POINT}", one.launcher)));
+    script.extend(databases.iter().map(|database| format!("{} install {MOUNT_POINT}", database.launcher)));
     script.push("shift; exec \"$@\"".to_owned());
     let mut command = clean(Path::new("unshare"));
     command.args(["--mount", "sh", "-ec", &script.join("\n")]).arg(shared.folder());

@@ -231,16 +231,16 @@ impl FaultyDisk {
     }
 
     /// Waits until the recorded operations satisfy `condition`.
-    pub fn wait_for(&self, what: &str, condition: impl Fn(&[Operation]) -> bool) {
-        self.wait(what, |state| condition(&state.operations));
+    pub fn wait_for(&self, description: &str, condition: impl Fn(&[Operation]) -> bool) {
+        self.wait(description, |state| condition(&state.operations));
     }
 
-    fn wait(&self, what: &str, condition: impl Fn(&State) -> bool) {
-        let waited = self
+    fn wait(&self, description: &str, condition: impl Fn(&State) -> bool) {
+        let wait_result = self
             .shared
             .changed
             .wait_timeout_while(self.state(), TIMEOUT, |state| !condition(state));
-        assert!(!waited.unwrap().1.timed_out(), "timed out waiting for {what}");
+        assert!(!wait_result.unwrap().1.timed_out(), "timed out waiting for {description}");
     }
 
     fn full_name(&self, name: &str) -> String {
@@ -262,17 +262,17 @@ impl FaultyDisk {
 impl State {
     /// Returns an error if this call is scheduled to fail.
     fn attempt(&mut self, call: Call) -> io::Result<()> {
-        let Some(at) = self.failures.iter().position(|failure| failure.call == call) else {
+        let Some(index) = self.failures.iter().position(|failure| failure.call == call) else {
             return Ok(());
         };
-        let failure = &mut self.failures[at];
+        let failure = &mut self.failures[index];
         if failure.after > 0 {
             failure.after -= 1;
             return Ok(());
         }
         let errno = failure.errno;
         if !failure.is_permanent {
-            self.failures.remove(at);
+            self.failures.remove(index);
         }
         Err(errno.into())
     }
@@ -318,8 +318,8 @@ impl StoredFile for File {
 impl Folder for FaultyDisk {
     fn names(&self) -> io::Result<Vec<String>> {
         let names = self.state().live.names().into_iter();
-        let inside = names.filter_map(|name| Some(name.strip_prefix(&self.prefix)?.to_owned()));
-        Ok(inside.filter(|name| !name.contains('/')).collect())
+        let relative_names = names.filter_map(|name| Some(name.strip_prefix(&self.prefix)?.to_owned()));
+        Ok(relative_names.filter(|name| !name.contains('/')).collect())
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
@@ -337,13 +337,13 @@ impl Folder for FaultyDisk {
         Ok(u64::try_from(length.ok_or(io::ErrorKind::NotFound)?).unwrap())
     }
 
-    fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> io::Result<usize> {
+    fn read_at(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let state = self.state();
         let bytes = state.live.get(&self.full_name(name)).ok_or(io::ErrorKind::NotFound)?;
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
         let rest = rest.unwrap_or_default();
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let count = rest.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&rest[..count]);
         Ok(count)
     }
 

@@ -99,13 +99,13 @@ impl Engine {
     fn start(count: usize, networks: Networks) -> Vec<Self> {
         let programs = programs();
         let hosts = Arc::new(Hosts::for_test(count));
-        let start = |at| {
+        let start_engine = |index| {
             let scratch = Scratch::new();
             let hosts = Arc::clone(&hosts);
-            let child = command(&programs, &scratch, &hosts.host(at), networks).spawn();
-            Self { scratch, hosts, at, networks, child: child.expect("the engine should start") }
+            let child = command(&programs, &scratch, &hosts.host(index), networks).spawn();
+            Self { scratch, hosts, at: index, networks, child: child.expect("the engine should start") }
         };
-        let engines: Vec<Self> = (0..count).map(start).collect();
+        let engines: Vec<Self> = (0..count).map(start_engine).collect();
         for engine in &engines {
             wait_until("the engine is ready", || engine.call("GET", "/_ping", "").is_some());
         }
@@ -153,9 +153,9 @@ impl Engine {
     }
 
     /// Runs a shell script in the engine's mount namespace.
-    pub fn inside(&self, lines: &str) {
+    pub fn inside(&self, script: &str) {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.child.id());
-        let run = Run::of(Command::new("nsenter").args([&namespace, "sh", "-ec", lines]), b"");
+        let run = Run::of(Command::new("nsenter").args([&namespace, "sh", "-ec", script]), b"");
         run.assert_ok();
     }
 
@@ -167,8 +167,8 @@ impl Engine {
     /// Returns the environment variables that make a daemon run images on this engine.
     pub fn environment(&self) -> Vec<(String, String)> {
         let host = format!("unix://{}", self.socket().display());
-        let own = [("COFFERD_RUNNER", "docker".to_owned()), ("COFFERD_DOCKER_HOST", host)];
-        own.map(|(name, value)| (name.to_owned(), value)).into()
+        let variables = [("COFFERD_RUNNER", "docker".to_owned()), ("COFFERD_DOCKER_HOST", host)];
+        variables.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
     /// Sends the engine a signal.
@@ -197,13 +197,13 @@ impl Engine {
         Run::of(Command::new("tar").args(["-cf", archive, "."]).current_dir(&root), b"")
             .assert_ok();
         let bytes = fs::read(archive).expect("the archive should exist");
-        let made = self.send(
+        let response = self.send(
             "POST",
             "/images/create?fromSrc=-&repo=box&tag=1",
             "application/x-tar",
             &bytes,
         );
-        assert!(made.as_ref().is_some_and(|made| made.status == 200), "{made:?}");
+        assert!(response.as_ref().is_some_and(|response| response.status == 200), "{response:?}");
         "box:1"
     }
 
@@ -212,17 +212,17 @@ impl Engine {
         self.send(method, path, "application/json", body.as_bytes())
     }
 
-    fn send(&self, method: &str, path: &str, kind: &str, body: &[u8]) -> Option<EngineResponse> {
+    fn send(&self, method: &str, path: &str, content_type: &str, body: &[u8]) -> Option<EngineResponse> {
         let mut stream = UnixStream::connect(self.socket()).ok()?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
         let head = format!(
-            "{method} /v1.41{path} HTTP/1.0\r\nHost: docker\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
+            "{method} /v1.41{path} HTTP/1.0\r\nHost: docker\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
         stream.write_all(&[head.as_bytes(), body].concat()).ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some(EngineResponse { status, body: body.to_owned() })
     }
@@ -245,8 +245,8 @@ impl Engine {
 
     /// Returns the `Swarm` section of the engine's `/info`.
     pub fn swarm(&self) -> Value {
-        let answer = self.call("GET", "/info", "").expect("the engine should respond");
-        let info: Value = serde_json::from_str(&answer.body).expect("the response should be JSON");
+        let response = self.call("GET", "/info", "").expect("the engine should respond");
+        let info: Value = serde_json::from_str(&response.body).expect("the response should be JSON");
         info["Swarm"].clone()
     }
 }
@@ -259,9 +259,9 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
             .expect("the scratch directory should be writable");
     }
     let mut path = OsString::from(links);
-    for folder in ["usr/bin", "usr/sbin", "sbin"] {
+    for dir in ["usr/bin", "usr/sbin", "sbin"] {
         path.push(":");
-        path.push(programs.join(folder));
+        path.push(programs.join(dir));
     }
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
@@ -299,8 +299,8 @@ impl Drop for Engine {
         // A failed test may have left the engine suspended.
         kill_process(Pid::from_child(&self.child), Signal::CONT).ok();
         kill_process(Pid::from_child(&self.child), Signal::TERM).ok();
-        let asked = Instant::now();
-        while asked.elapsed() < SHUTDOWN_TIMEOUT && matches!(self.child.try_wait(), Ok(None)) {
+        let start = Instant::now();
+        while start.elapsed() < SHUTDOWN_TIMEOUT && matches!(self.child.try_wait(), Ok(None)) {
             std::thread::sleep(Duration::from_millis(20));
         }
         kill_process(Pid::from_child(&self.child), Signal::KILL).ok();

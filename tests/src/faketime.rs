@@ -16,10 +16,10 @@ pub fn environment(node: &Node) -> Vec<(String, String)> {
         .join(format!("usr/lib/{arch}-linux-gnu/faketime/libfaketime.so.1"));
     step(node, 0);
     let file = node.scratch().path(OFFSET);
-    let text = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();
+    let to_string = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();
     vec![
-        ("LD_PRELOAD".to_owned(), text(&library)),
-        ("FAKETIME_TIMESTAMP_FILE".to_owned(), text(&file)),
+        ("LD_PRELOAD".to_owned(), to_string(&library)),
+        ("FAKETIME_TIMESTAMP_FILE".to_owned(), to_string(&file)),
         ("FAKETIME_CACHE_DURATION".to_owned(), "1".to_owned()),
         // Fake only the wall clock, since the monotonic clock cannot be set on a real machine
         // either.
@@ -29,10 +29,10 @@ pub fn environment(node: &Node) -> Vec<(String, String)> {
 
 /// Offsets a node's clock from the real time by `seconds`. The change takes effect within a second.
 pub fn step(node: &Node, seconds: i64) {
-    let draft = node.scratch().path("clock-draft");
+    let temp_file = node.scratch().path("clock-draft");
     let file = node.scratch().path(OFFSET);
-    fs::write(&draft, format!("{seconds:+}s\n")).expect("the scratch directory should be writable");
-    fs::rename(&draft, &file).expect("the scratch directory should be writable");
+    fs::write(&temp_file, format!("{seconds:+}s\n")).expect("the scratch directory should be writable");
+    fs::rename(&temp_file, &file).expect("the scratch directory should be writable");
 }
 
 /// Returns a node's wall clock time, in seconds since the Unix epoch.

@@ -36,26 +36,26 @@ impl Hosts {
         let network = &hosts.network;
         ip(&format!("addr add {network}.254/24 dev {name}"));
         ip(&format!("link set {name} up"));
-        for at in 0..count {
-            let host = hosts.host(at);
+        for index in 0..count {
+            let host = hosts.host(index);
             ip(&format!("netns add {host}"));
             ip(&format!("link add {host}v type veth peer name eth0 netns {host}"));
             ip(&format!("link set {host}v master {name}"));
             ip(&format!("link set {host}v up"));
-            ip(&format!("-n {host} addr add {}/24 dev eth0", hosts.address(at)));
+            ip(&format!("-n {host} addr add {}/24 dev eth0", hosts.address(index)));
             ip(&format!("-n {host} link set eth0 up"));
             ip(&format!("-n {host} link set lo up"));
         }
         // The kernel brings up new links asynchronously.
-        (0..count).for_each(|at| {
-            wait_until("the simulated host is connected", || hosts.is_connected(at))
+        (0..count).for_each(|index| {
+            wait_until("the simulated host is connected", || hosts.is_connected(index))
         });
         hosts
     }
 
     /// Checks connectivity using ARP, which the host's firewall does not drop.
-    fn is_connected(&self, at: usize) -> bool {
-        let mut bash = on(&self.host(at), Path::new("bash"));
+    fn is_connected(&self, index: usize) -> bool {
+        let mut bash = on(&self.host(index), Path::new("bash"));
         bash.arg("-c").arg(format!("echo >/dev/udp/{0}/9; ip neighbour show {0}", self.outside()));
         String::from_utf8_lossy(&bash.output().expect("the ip command should be available").stdout)
             .contains("lladdr")
@@ -73,19 +73,19 @@ impl Hosts {
     }
 
     /// Returns the name of a host's network namespace.
-    pub fn host(&self, at: usize) -> String {
-        format!("{}-{at}", self.name)
+    pub fn host(&self, index: usize) -> String {
+        format!("{}-{index}", self.name)
     }
 
     /// Returns a host's IP address.
-    pub fn address(&self, at: usize) -> String {
-        format!("{}.{}", self.network, at + 1)
+    pub fn address(&self, index: usize) -> String {
+        format!("{}.{}", self.network, index + 1)
     }
 
     /// Disconnects or reconnects a host.
-    pub fn cut(&self, at: usize, is_cut: bool) {
+    pub fn cut(&self, index: usize, is_cut: bool) {
         let state = if is_cut { "down" } else { "up" };
-        ip(&format!("link set {}v {state}", self.host(at)));
+        ip(&format!("link set {}v {state}", self.host(index)));
     }
 
     /// Returns the real host's address on the bridge.
@@ -103,8 +103,8 @@ pub fn on(host: &str, program: &Path) -> Command {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for at in 0..self.count {
-            Command::new("ip").args(["netns", "del", &self.host(at)]).output().ok();
+        for index in 0..self.count {
+            Command::new("ip").args(["netns", "del", &self.host(index)]).output().ok();
         }
         Command::new("ip").args(["link", "del", &self.name]).output().ok();
     }

@@ -17,17 +17,17 @@ pub fn exchange(addr: &str, bytes: &[u8]) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(bytes)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Fetches a page, or returns `None` if the server is not listening.
 pub fn try_http_get(addr: &str, path: &str) -> Option<HttpResponse> {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nAccept: */*\r\nConnection: close\r\n\r\n");
-    let answer = exchange(addr, request.as_bytes()).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let response = exchange(addr, request.as_bytes()).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
     let head = head.to_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;

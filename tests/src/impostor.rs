@@ -83,65 +83,65 @@ impl CannedResponses {
     ) -> Result<http::Response<Body>, Infallible> {
         let path = request.uri().path().to_owned();
         self.received.lock().expect("the lock should not be poisoned").push(path.clone());
-        let Some(answer) = self.by_path.get(&path).cloned() else {
+        let Some(response) = self.by_path.get(&path).cloned() else {
             return Ok(Status::unimplemented("unknown method").into_http());
         };
         let handler = tower::service_fn(move |_: Request<Vec<u8>>| {
-            std::future::ready(Ok::<_, Status>(Response::new(answer.clone())))
+            std::future::ready(Ok::<_, Status>(Response::new(response.clone())))
         });
         Ok(tonic::server::Grpc::new(Bytes).unary(handler, request).await)
     }
 }
 
-async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: CannedResponses) {
+async fn serve(listener: TcpListener, tls: Arc<Tls>, responses: CannedResponses) {
     while let Ok((stream, _)) = listener.accept().await {
         let tls = Arc::clone(&tls);
-        let answers = answers.clone();
+        let responses = responses.clone();
         tokio::spawn(async move {
-            let Ok(start) = LazyConfigAcceptor::new(Acceptor::default(), stream).await else {
+            let Ok(handshake) = LazyConfigAcceptor::new(Acceptor::default(), stream).await else {
                 return;
             };
-            let Some(config) = tls.server_for(&start.client_hello()) else { return };
-            let Ok(mut stream) = start.into_stream(config).await else { return };
+            let Some(config) = tls.server_for(&handshake.client_hello()) else { return };
+            let Ok(mut stream) = handshake.into_stream(config).await else { return };
             let (inner, mut outer) = tokio::io::duplex(64 << 10);
-            let all = tower::layer::layer_fn(move |_| {
-                let answers = answers.clone();
-                tower::service_fn(move |request| answers.clone().answer(request))
+            let layer = tower::layer::layer_fn(move |_| {
+                let responses = responses.clone();
+                tower::service_fn(move |request| responses.clone().answer(request))
             });
             let incoming = tokio_stream::once(Ok::<_, std::io::Error>(inner));
-            let mut server = tonic::transport::Server::builder().layer(all);
+            let mut server = tonic::transport::Server::builder().layer(layer);
             let serving = server.add_routes(Routes::default()).serve_with_incoming(incoming);
-            let carrying = tokio::io::copy_bidirectional(&mut stream, &mut outer);
-            let (served, carried) = tokio::join!(serving, carrying);
-            served.and(carried.map(drop).or(Ok(()))).ok();
+            let copying = tokio::io::copy_bidirectional(&mut stream, &mut outer);
+            let (served, copied) = tokio::join!(serving, copying);
+            served.and(copied.map(drop).or(Ok(()))).ok();
         });
     }
 }
 
 /// Reads a node's current certificate, key and roots from its files.
 pub fn credentials(node: &Node) -> Credentials {
-    let read = |name| {
+    let read_file = |name| {
         fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
     };
-    let disk_key = DiskKey::parse(&read(disk_key::NAME)).expect("the node should not be locked");
-    identity::parse(disk_key.expose(), &read(identity::NAME))
+    let disk_key = DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
+    identity::parse(disk_key.expose(), &read_file(identity::NAME))
         .expect("the state file should be valid")
 }
 
 /// Reads a manager's membership record from its files.
 pub fn membership(node: &Node) -> Membership {
-    let read = |name| {
+    let read_file = |name| {
         fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
     };
-    let disk_key = DiskKey::parse(&read(disk_key::NAME)).expect("the node should not be locked");
-    Membership::parse(disk_key.expose(), &read(node::NAME)).expect("the state file should be valid")
+    let disk_key = DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
+    Membership::parse(disk_key.expose(), &read_file(node::NAME)).expect("the state file should be valid")
 }
 
 /// Reads a manager's peer keys. A worker has none.
 pub fn peer_keys(node: &Node) -> Option<PeerKeys> {
-    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).ok();
-    let disk_key = DiskKey::parse(&read(disk_key::NAME)?).expect("the node is not locked");
-    PeerKeys::parse(disk_key.expose(), &membership(node).context(), &read(peer::NAME)?).ok()
+    let read_file = |name| fs::read(node.state_dir().join("cluster").join(name)).ok();
+    let disk_key = DiskKey::parse(&read_file(disk_key::NAME)?).expect("the node is not locked");
+    PeerKeys::parse(disk_key.expose(), &membership(node).context(), &read_file(peer::NAME)?).ok()
 }
 
 impl Impostor {
@@ -188,33 +188,33 @@ impl Impostor {
     pub fn serve(
         credentials: &Credentials,
         addr: &str,
-        answers: &[(&str, Vec<u8>)],
+        responses: &[(&str, Vec<u8>)],
     ) -> FakeManager {
         Self::serve_with(
             Arc::new(Tls::new(credentials).expect("the credentials should be valid")),
             addr,
-            answers,
+            responses,
         )
     }
 
     /// Like `serve`, but also presents the peer key.
-    pub fn serve_as_peer(&self, addr: &str, answers: &[(&str, Vec<u8>)]) -> FakeManager {
-        Self::serve_with(Arc::clone(&self.tls), addr, answers)
+    pub fn serve_as_peer(&self, addr: &str, responses: &[(&str, Vec<u8>)]) -> FakeManager {
+        Self::serve_with(Arc::clone(&self.tls), addr, responses)
     }
 
-    fn serve_with(tls: Arc<Tls>, addr: &str, answers: &[(&str, Vec<u8>)]) -> FakeManager {
+    fn serve_with(tls: Arc<Tls>, addr: &str, responses: &[(&str, Vec<u8>)]) -> FakeManager {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
         let listener =
             runtime.block_on(TcpListener::bind(addr)).expect("the address should be free");
         let received = Arc::default();
-        let by_path = answers.iter().map(|(path, answer)| ((*path).to_owned(), answer.clone()));
-        let answers = CannedResponses {
+        let by_path = responses.iter().map(|(path, response)| ((*path).to_owned(), response.clone()));
+        let responses = CannedResponses {
             by_path: Arc::new(by_path.collect()),
             received: Arc::clone(&received),
         };
-        runtime.spawn(serve(listener, tls, answers));
+        runtime.spawn(serve(listener, tls, responses));
         FakeManager { received, _runtime: runtime }
     }
 
@@ -243,8 +243,8 @@ impl Impostor {
     async fn channel(&self, to: &Node, path: &str) -> Result<Channel, Status> {
         let addr = to.address().expect("the node should have an address");
         if self.uses_key_only {
-            let dialled = dial_once(self.tls.returning_client(), addr, "swarm-ca").await;
-            return dialled.map_err(|error| Status::unavailable(error.to_string()));
+            let connection = dial_once(self.tls.returning_client(), addr, "swarm-ca").await;
+            return connection.map_err(|error| Status::unavailable(error.to_string()));
         }
         let is_for_peers = Call::from_path(path)
             .is_some_and(|call| call.who() == CallRule::Managers || call == Call::PeersProbe);
@@ -311,12 +311,12 @@ impl Impostor {
         put(&mut request, &self.envelope(to));
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            let mut answers =
+            let mut responses =
                 grpc.server_streaming(request, parse_path(path), Bytes).await?.into_inner();
-            answers
+            responses
                 .message()
                 .await?
-                .map(|first| (first, answers))
+                .map(|first| (first, responses))
                 .ok_or_else(|| Status::internal("the stream ended without a response"))
         })
     }
@@ -332,19 +332,19 @@ impl Impostor {
         put(&mut request, &self.envelope(to));
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            let mut answers = grpc.streaming(request, parse_path(path), Bytes).await?.into_inner();
-            let mut all = Vec::new();
-            while let Some(answer) = answers.message().await? {
-                all.push(answer);
+            let mut responses = grpc.streaming(request, parse_path(path), Bytes).await?.into_inner();
+            let mut received = Vec::new();
+            while let Some(response) = responses.message().await? {
+                received.push(response);
             }
-            Ok(all)
+            Ok(received)
         })
     }
 
     fn bounded<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let late = |_| Status::deadline_exceeded("timed out waiting for a response");
+        let to_timeout = |_| Status::deadline_exceeded("timed out waiting for a response");
         self.runtime.block_on(async {
-            tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(late).flatten()
+            tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(to_timeout).flatten()
         })
     }
 }

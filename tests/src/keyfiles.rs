@@ -18,16 +18,16 @@ pub struct KeyFiles {
 impl KeyFiles {
     /// Reads the keys from the state directory.
     pub fn of(node: &Node) -> Self {
-        let read = |name| {
+        let read_file = |name| {
             fs::read(node.state_dir().join("cluster").join(name))
                 .expect("the state file should exist")
         };
         let disk_key =
-            DiskKey::parse(&read(disk_key::NAME)).expect("the node should not be locked");
-        let own = Membership::parse(disk_key.expose(), &read(node::NAME))
+            DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
+        let membership = Membership::parse(disk_key.expose(), &read_file(node::NAME))
             .expect("the state file should be valid");
-        let file = read(keyring::NAME);
-        let keyring = Keyring::parse(disk_key.expose(), &own.context(), &file);
+        let file = read_file(keyring::NAME);
+        let keyring = Keyring::parse(disk_key.expose(), &membership.context(), &file);
         Self { keyring: keyring.expect("the state file should be valid"), disk_key }
     }
 }

@@ -69,9 +69,9 @@ impl Node {
     }
 
     /// Places the node on a simulated host.
-    pub fn on_host(self, hosts: &Hosts, at: usize) -> Self {
-        let address = Some(format!("{}:{PORT}", hosts.address(at)));
-        Self { host: Some(hosts.host(at)), address, ..self }
+    pub fn on_host(self, hosts: &Hosts, index: usize) -> Self {
+        let address = Some(format!("{}:{PORT}", hosts.address(index)));
+        Self { host: Some(hosts.host(index)), address, ..self }
     }
 
     /// Makes the node advertise a proxy's address.
@@ -96,8 +96,8 @@ impl Node {
 
     /// Uses a different daemon binary, with extra environment variables.
     pub fn running(self, program: PathBuf, environment: &[(&str, &str)]) -> Self {
-        let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        Self { program: Some((program, environment.iter().map(own).collect())), ..self }
+        let to_owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        Self { program: Some((program, environment.iter().map(to_owned).collect())), ..self }
     }
 
     /// Adds environment variables for the daemon.
@@ -157,18 +157,18 @@ impl Node {
     }
 
     fn cofferd_as(&self, role: Option<&str>) -> Command {
-        let own = (binaries::cofferd(), Vec::new());
-        let (program, environment) = self.program.as_ref().unwrap_or(&own);
-        let listening = self.address().unwrap_or("127.0.0.1:0");
-        let mut command = self.cofferd_listening(program, role, listening, self.advertised());
+        let default = (binaries::cofferd(), Vec::new());
+        let (program, environment) = self.program.as_ref().unwrap_or(&default);
+        let listen_addr = self.address().unwrap_or("127.0.0.1:0");
+        let mut command = self.cofferd_listening(program, role, listen_addr, self.advertised());
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         command
     }
 
     /// Like `cofferd`, but runs the given copy of the binary.
     pub fn cofferd_at(&self, program: &Path) -> Command {
-        let listening = self.address().unwrap_or("127.0.0.1:0");
-        self.cofferd_listening(program, None, listening, self.advertised())
+        let listen_addr = self.address().unwrap_or("127.0.0.1:0");
+        self.cofferd_listening(program, None, listen_addr, self.advertised())
     }
 
     /// Like `cofferd`, but listens on and advertises a new address.
@@ -180,7 +180,7 @@ impl Node {
         &self,
         program: &Path,
         role: Option<&str>,
-        listening: &str,
+        listen_addr: &str,
         advertised: Option<&str>,
     ) -> Command {
         let mut command = match &self.host {
@@ -189,7 +189,7 @@ impl Node {
         };
         command.args(role);
         command.arg("--state-dir").arg(self.state_dir()).arg("--run-dir").arg(self.run_dir());
-        command.arg("--listen-addr").arg(listening);
+        command.arg("--listen-addr").arg(listen_addr);
         if let Some(advertised) = advertised {
             command.arg("--advertise-addr").arg(advertised);
         }
@@ -249,8 +249,8 @@ impl Node {
     #[track_caller]
     pub fn service(&self, name: &str, secrets: &[&str], script: &str) -> String {
         let grants: Vec<&str> = secrets.iter().flat_map(|secret| ["--secret", *secret]).collect();
-        let create = ["service", "create", "-q", "-d", "--name", name];
-        self.coffer(&[&create[..], &grants, &["--", "sh", "-c", script]].concat()).word()
+        let create_args = ["service", "create", "-q", "-d", "--name", name];
+        self.coffer(&[&create_args[..], &grants, &["--", "sh", "-c", script]].concat()).word()
     }
 
     /// Waits until a service's logs contain `text`, and returns its standard output and standard
@@ -273,8 +273,8 @@ impl Node {
         let is_other =
             |line: &&String| line.contains("coffer-test-") && !line.contains(self.scratch.name());
         wait_until_none("new mounts", || {
-            let now = processes::mounts();
-            now.difference(&self.mounts_before).filter(|line| !is_other(line)).cloned().collect()
+            let mounts = processes::mounts();
+            mounts.difference(&self.mounts_before).filter(|line| !is_other(line)).cloned().collect()
         });
     }
 
@@ -283,9 +283,9 @@ impl Node {
     pub fn assert_nothing_runs(&self) {
         // Ignore `consumers.json`. It records the secret versions used by containers and systemd
         // units, which outlive the daemon.
-        let left = fs::read_dir(self.run_dir()).unwrap().flatten();
-        let left: Vec<_> = left.filter(|file| file.file_name() != "consumers.json").collect();
-        assert!(left.is_empty(), "left in the run directory: {left:?}");
+        let leftovers = fs::read_dir(self.run_dir()).unwrap().flatten();
+        let leftovers: Vec<_> = leftovers.filter(|file| file.file_name() != "consumers.json").collect();
+        assert!(leftovers.is_empty(), "left in the run directory: {leftovers:?}");
         let running = processes::with_argument(self.scratch.name());
         assert!(running.is_empty(), "processes {running:?} are still running");
         self.assert_no_mount();

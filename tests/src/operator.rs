@@ -23,12 +23,12 @@ pub struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub fn of(node: &'a Node) -> Self {
-        let open = |path, mode| {
+        let set_mode = |path, mode| {
             fs::set_permissions(path, PermissionsExt::from_mode(mode))
                 .expect("the test should own the path")
         };
-        open(node.run_dir(), 0o711);
-        open(node.socket(), 0o666);
+        set_mode(node.run_dir(), 0o711);
+        set_mode(node.socket(), 0o666);
         Self { node, coffer: binaries::installed(node.scratch()).0 }
     }
 
@@ -45,14 +45,14 @@ impl<'a> Operator<'a> {
     /// thread.
     pub fn run_as<T: Send>(&self, work: impl FnOnce(&Node) -> T + Send) -> T {
         thread::scope(|scope| {
-            let working = scope.spawn(|| {
+            let handle = scope.spawn(|| {
                 set_thread_gid(Gid::from_raw(OPERATOR_UID))
                     .expect("root can change thread credentials");
                 set_thread_uid(Uid::from_raw(OPERATOR_UID))
                     .expect("root can change thread credentials");
                 work(self.node)
             });
-            working.join().expect("the operator's thread should not panic")
+            handle.join().expect("the operator's thread should not panic")
         })
     }
 }

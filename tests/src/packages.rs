@@ -167,11 +167,11 @@ fn cached(name: &str, script: &str, args: &[&str], pins: &str) -> PathBuf {
     let lock = File::create(downloads().join(format!("{name}.lock"))).unwrap();
     lock.lock().unwrap();
     if !dir.exists() {
-        let draft = downloads().join(format!("{name}.partial"));
-        fs::remove_dir_all(&draft).ok();
-        fs::create_dir(&draft).unwrap();
+        let partial_dir = downloads().join(format!("{name}.partial"));
+        fs::remove_dir_all(&partial_dir).ok();
+        fs::create_dir(&partial_dir).unwrap();
         let mut shell = online(Path::new("sh"));
-        shell.args(["-ec", script, "sh"]).args(args).current_dir(&draft);
+        shell.args(["-ec", script, "sh"]).args(args).current_dir(&partial_dir);
         shell.env("PINS", source_tree().join("tests/downloads")).env("DOWNLOADS", downloads());
         // Keep the package managers' caches out of the home directory.
         for variable in ["PIP_CACHE_DIR", "npm_config_cache", "MAMBA_ROOT_PREFIX", "XDG_CACHE_HOME"]
@@ -181,7 +181,7 @@ fn cached(name: &str, script: &str, args: &[&str], pins: &str) -> PathBuf {
         let output = shell.output().unwrap();
         let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "cannot download {name}:\n{log}");
-        fs::rename(&draft, &dir).unwrap();
+        fs::rename(&partial_dir, &dir).unwrap();
     }
     dir
 }

@@ -33,14 +33,14 @@ impl Process {
         crate::wait_until("every thread has stopped", || {
             let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten();
             let mut states =
-                threads.flatten().flat_map(|one| fs::read_to_string(one.path().join("status")));
+                threads.flatten().flat_map(|thread| fs::read_to_string(thread.path().join("status")));
             states.all(|status| status.contains("State:\tT"))
         });
     }
 
     /// Returns whether the process is running. A zombie counts as dead.
     pub fn is_alive(self) -> bool {
-        stat(self.pid).is_some_and(|now| now.process == self && !now.is_zombie)
+        stat(self.pid).is_some_and(|current| current.process == self && !current.is_zombie)
     }
 }
 
@@ -49,8 +49,8 @@ impl Process {
 fn stat(pid: u32) -> Option<Stat> {
     let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&text);
-    let (_, behind_name) = text.rsplit_once(") ")?;
-    let fields: Vec<&str> = behind_name.split(' ').collect();
+    let (_, after_name) = text.rsplit_once(") ")?;
+    let fields: Vec<&str> = after_name.split(' ').collect();
     let started = fields.get(19)?.parse().ok()?;
     let parent = fields.get(1)?.parse().ok()?;
     // The main thread can be a zombie while other threads still hold files and write to disk.
@@ -66,23 +66,23 @@ pub fn pids() -> Vec<u32> {
 
 /// Returns a process and all its living descendants.
 pub fn family(pid: u32) -> BTreeSet<Process> {
-    let all: Vec<Stat> = pids().into_iter().filter_map(stat).collect();
+    let stats: Vec<Stat> = pids().into_iter().filter_map(stat).collect();
     let mut family = BTreeSet::new();
-    let mut open = vec![pid];
-    while let Some(pid) = open.pop() {
-        family.extend(all.iter().filter(|one| one.process.pid == pid).map(|one| one.process));
-        open.extend(all.iter().filter(|one| one.parent == pid).map(|one| one.process.pid));
+    let mut pending = vec![pid];
+    while let Some(pid) = pending.pop() {
+        family.extend(stats.iter().filter(|stat| stat.process.pid == pid).map(|stat| stat.process));
+        pending.extend(stats.iter().filter(|stat| stat.parent == pid).map(|stat| stat.process.pid));
     }
     family
 }
 
 /// Returns the processes whose command line contains `text`.
 pub fn with_argument(text: &str) -> Vec<u32> {
-    let holds = |pid: &u32| {
+    let has_argument = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         String::from_utf8_lossy(&line).contains(text)
     };
-    pids().into_iter().filter(holds).collect()
+    pids().into_iter().filter(has_argument).collect()
 }
 
 /// Returns the oldest process whose command line contains `text`. Child processes are excluded,
@@ -94,10 +94,10 @@ pub fn first_with_argument(text: &str) -> Option<Process> {
 
 /// Returns the oldest of the given processes that is not a child of another.
 pub fn first(pids: Vec<u32>) -> Option<Process> {
-    let found: Vec<Stat> = pids.into_iter().filter_map(stat).collect();
-    let is_child = |one: &&Stat| found.iter().any(|other| other.process.pid == one.parent);
-    let first = found.iter().filter(|one| !is_child(one)).min_by_key(|one| one.process.started);
-    first.map(|one| one.process)
+    let stats: Vec<Stat> = pids.into_iter().filter_map(stat).collect();
+    let is_child = |stat: &&Stat| stats.iter().any(|other| other.process.pid == stat.parent);
+    let first = stats.iter().filter(|stat| !is_child(stat)).min_by_key(|stat| stat.process.started);
+    first.map(|stat| stat.process)
 }
 
 /// The source name of the fault-injecting disk in the mount table.
@@ -109,8 +109,8 @@ pub fn mounts() -> BTreeSet<String> {
     let table = fs::read_to_string("/proc/self/mountinfo").expect("/proc should be mounted");
     let is_ours = |line: &&str| {
         let kind = line.split_once(" - ").map_or("", |(_, kind)| kind);
-        let is_kind = ["fuse", "tmpfs", "ramfs"].iter().any(|name| kind.starts_with(name));
-        is_kind && !kind.contains(BAD_DISK)
+        let is_tracked = ["fuse", "tmpfs", "ramfs"].iter().any(|name| kind.starts_with(name));
+        is_tracked && !kind.contains(BAD_DISK)
     };
     table.lines().filter(is_ours).map(str::to_owned).collect()
 }

@@ -69,9 +69,9 @@ fn launcher(name: &str) -> (&str, String) {
         "ansible" => {
             let python = python_with(&python("ansible"));
             let part = "ansible_collections/community/hashi_vault/";
-            let found = quoted(&packages::python_part("hashi-vault", "ansible==12.3.0", part));
+            let collections = quoted(&packages::python_part("hashi-vault", "ansible==12.3.0", part));
             let settings = format!(
-                "LC_ALL=C.UTF-8 ANSIBLE_REMOTE_TMP=$HOME/tmp ANSIBLE_COLLECTIONS_PATH={found}"
+                "LC_ALL=C.UTF-8 ANSIBLE_REMOTE_TMP=$HOME/tmp ANSIBLE_COLLECTIONS_PATH={collections}"
             );
             ("ansible-playbook", format!("{settings} {python} -m ansible playbook"))
         }

@@ -22,14 +22,14 @@ use crate::scratch::random_number;
 /// The kernel's retransmission timeout for lost packets.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 
-/// Starts a proxy that calls `leads_to` with each connection's zero-based index to choose its
+/// Starts a proxy that calls `route` with each connection's zero-based index to choose its
 /// destination. Returns the proxy's address.
-pub fn proxy(mut leads_to: impl FnMut(usize) -> String + Send + 'static) -> io::Result<String> {
+pub fn proxy(mut route: impl FnMut(usize) -> String + Send + 'static) -> io::Result<String> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
     std::thread::spawn(move || {
-        for (number, node) in listener.incoming().enumerate() {
-            let manager = std::net::TcpStream::connect(leads_to(number));
+        for (index, node) in listener.incoming().enumerate() {
+            let manager = std::net::TcpStream::connect(route(index));
             if let (Ok(node), Ok(manager)) = (node, manager) {
                 forward(&node, &manager);
                 forward(&manager, &node);
@@ -83,14 +83,14 @@ impl Proxies {
         let count = routes.len();
         let rules = watch::Sender::new(vec![vec![Rule::default(); count]; count]);
         let pids: Pids = Arc::new(Mutex::new(vec![None; count]));
-        for (to, (proxy, inner)) in routes.iter().enumerate() {
+        for (to, (proxy, target)) in routes.iter().enumerate() {
             let listener = runtime
                 .block_on(TcpListener::bind(proxy))
                 .expect("the proxy address should be free");
             let rules = rules.subscribe();
             let pids = Arc::clone(&pids);
-            let inner = inner.clone();
-            runtime.spawn(serve(listener, inner, to, rules, pids));
+            let target = target.clone();
+            runtime.spawn(serve(listener, target, to, rules, pids));
         }
         Self { rules, pids, _runtime: runtime }
     }
@@ -117,26 +117,26 @@ impl Proxies {
 
 async fn serve(
     listener: TcpListener,
-    inner: String,
+    target: String,
     to: usize,
     rules: watch::Receiver<Rules>,
     pids: Pids,
 ) {
     while let Ok((stream, source)) = listener.accept().await {
-        let inner = inner.clone();
+        let target = target.clone();
         let rules = rules.clone();
         let pids = Arc::clone(&pids);
         tokio::spawn(async move {
             let proxy = stream.local_addr().expect("the stream should be connected");
-            let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let from = tokio::task::spawn_blocking(move || dialer(source, proxy, &known)).await;
+            let current_pids = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let from = tokio::task::spawn_blocking(move || dialer(source, proxy, &current_pids)).await;
             // If the connecting manager cannot be identified, it has already disconnected.
             let Ok(Some(from)) = from else { return };
-            let Ok(other) = TcpStream::connect(inner).await else { return };
+            let Ok(upstream) = TcpStream::connect(target).await else { return };
             stream.set_nodelay(true).ok();
-            other.set_nodelay(true).ok();
+            upstream.set_nodelay(true).ok();
             let (from_read, from_write) = stream.into_split();
-            let (to_read, to_write) = other.into_split();
+            let (to_read, to_write) = upstream.into_split();
             tokio::select! {
                 () = pass(from_read, to_write, from, to, rules.clone()) => {}
                 () = pass(to_read, from_write, to, from, rules) => {}
@@ -148,18 +148,18 @@ async fn serve(
 /// Forwards bytes in one direction according to its rule, until either side closes or the
 /// connection is broken.
 async fn pass(
-    mut read: OwnedReadHalf,
-    mut write: OwnedWriteHalf,
+    mut reader: OwnedReadHalf,
+    mut writer: OwnedWriteHalf,
     from: usize,
     to: usize,
     mut rules: watch::Receiver<Rules>,
 ) {
     let breaks = rules.borrow()[from][to].breaks;
-    let mut broken = rules.clone();
-    let moving = async {
+    let mut break_watch = rules.clone();
+    let forwarding = async {
         let mut bytes = vec![0; 64 << 10];
         loop {
-            let Ok(count @ 1..) = read.read(&mut bytes).await else { return };
+            let Ok(count @ 1..) = reader.read(&mut bytes).await else { return };
             if rules.wait_for(|rules| !rules[from][to].is_held).await.is_err() {
                 return;
             }
@@ -174,28 +174,28 @@ async fn pass(
                 let bytes = u64::try_from(count).expect("the count fits in u64");
                 sleep(Duration::from_micros(bytes * 1_000_000 / (kib_per_sec << 10))).await;
             }
-            if write.write_all(&bytes[..count]).await.is_err() {
+            if writer.write_all(&bytes[..count]).await.is_err() {
                 return;
             }
         }
     };
     tokio::select! {
-        () = moving => {}
-        _ = broken.wait_for(|rules| rules[from][to].breaks != breaks) => {}
+        () = forwarding => {}
+        _ = break_watch.wait_for(|rules| rules[from][to].breaks != breaks) => {}
     }
 }
 
 /// Returns the manager whose process owns the other end of a connection.
 fn dialer(source: SocketAddr, proxy: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
     let inode = inode(source, proxy)?;
-    let holds = |pid: u32| {
+    let find_socket = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let name = format!("socket:[{inode}]");
-        descriptors.flatten().find(|one| {
-            fs::read_link(one.path()).is_ok_and(|target| target.as_os_str() == name.as_str())
+        descriptors.flatten().find(|descriptor| {
+            fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == name.as_str())
         })
     };
-    pids.iter().position(|pid| pid.and_then(holds).is_some())
+    pids.iter().position(|pid| pid.and_then(find_socket).is_some())
 }
 
 /// Returns the inode of the socket at the dialing end of a connection. This queries the single
@@ -221,11 +221,11 @@ fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
     // Match any interface, and do not filter by socket cookie.
     request.extend([0; 4]);
     request.extend([0xff; 8]);
-    let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::SOCK_DIAG)).ok()?;
-    rustix::net::send(&kernel, &request, SendFlags::empty()).ok()?;
-    let mut answer = [0; 1_024];
-    let (length, _) = rustix::net::recv(&kernel, &mut answer, RecvFlags::empty()).ok()?;
-    let is_found = answer[4..6] == 20_u16.to_ne_bytes();
-    let inode = answer[..length].get(84..88).filter(|_| is_found)?;
+    let diag_socket = socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::SOCK_DIAG)).ok()?;
+    rustix::net::send(&diag_socket, &request, SendFlags::empty()).ok()?;
+    let mut response = [0; 1_024];
+    let (length, _) = rustix::net::recv(&diag_socket, &mut response, RecvFlags::empty()).ok()?;
+    let is_found = response[4..6] == 20_u16.to_ne_bytes();
+    let inode = response[..length].get(84..88).filter(|_| is_found)?;
     Some(u32::from_ne_bytes(inode.try_into().ok()?)).filter(|inode| *inode != 0)
 }

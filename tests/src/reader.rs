@@ -71,12 +71,12 @@ pub struct ObservedChange {
 
 /// Parses reader output into changes and faults.
 pub fn parse_reader_output(text: &str) -> (Vec<ObservedChange>, Vec<String>) {
-    let mut seen = Vec::new();
+    let mut changes = Vec::new();
     let mut faults = Vec::new();
     for line in text.lines() {
         let words: Vec<_> = line.split(' ').collect();
         match words[..] {
-            [task, "reads", value, _, last_before] => seen.push(ObservedChange {
+            [task, "reads", value, _, last_before] => changes.push(ObservedChange {
                 task: task.to_owned(),
                 value: value.to_owned(),
                 last_before: last_before.parse().unwrap_or(f64::MAX),
@@ -84,5 +84,5 @@ pub fn parse_reader_output(text: &str) -> (Vec<ObservedChange>, Vec<String>) {
             _ => faults.push(line.to_owned()),
         }
     }
-    (seen, faults)
+    (changes, faults)
 }

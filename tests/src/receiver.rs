@@ -42,8 +42,8 @@ struct Inbox {
 
 impl Receiver {
     pub fn start() -> Self {
-        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let config = authority::config(vec![own.cert.der().clone()], &own.signing_key);
+        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let config = authority::config(vec![identity.cert.der().clone()], &identity.signing_key);
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -55,7 +55,7 @@ impl Receiver {
                 tokio::spawn(serve(acceptor.clone(), stream, Arc::clone(&shared)));
             }
         });
-        Self { origin, certificate: own.cert.pem(), inbox, _runtime: runtime }
+        Self { origin, certificate: identity.cert.pem(), inbox, _runtime: runtime }
     }
 
     /// Makes this receiver the cluster's webhook, and returns the command's output.
@@ -74,16 +74,16 @@ impl Receiver {
 
     /// Returns all attempts to deliver a message of this type whose data contains `text`.
     pub fn attempts(&self, kind: &str, text: &str) -> Vec<Delivery> {
-        let mut all = self.inbox.lock().unwrap().deliveries.clone();
-        all.retain(|one| one.body["type"] == kind && one.body["data"].to_string().contains(text));
-        all
+        let mut deliveries = self.inbox.lock().unwrap().deliveries.clone();
+        deliveries.retain(|delivery| delivery.body["type"] == kind && delivery.body["data"].to_string().contains(text));
+        deliveries
     }
 
     /// Waits until such a message has been accepted, and returns it.
     #[track_caller]
     pub fn wait_for(&self, kind: &str, text: &str) -> Delivery {
         wait_for(&format!("the webhook receives {kind} with {text}"), || {
-            self.attempts(kind, text).into_iter().find(|one| one.status == Some(200))
+            self.attempts(kind, text).into_iter().find(|delivery| delivery.status == Some(200))
         })
     }
 }

@@ -33,27 +33,27 @@ impl Registry {
     pub fn with(engine: &Engine, image: &str) -> Self {
         let scratch = Scratch::new();
         let archive = scratch.path("image.tar");
-        let folder = scratch.path("image");
-        fs::create_dir(&folder).expect("the scratch directory should be writable");
+        let dir = scratch.path("image");
+        fs::create_dir(&dir).expect("the scratch directory should be writable");
         let archive = archive.to_str().expect("test paths are UTF-8");
         let socket = format!("unix://{}", engine.socket().display());
         let mut save = engine.client();
         save.env("DOCKER_HOST", socket).args(["save", "-o", archive, image]);
         Run::of(&mut save, b"").assert_ok();
-        let unpacked = Command::new("tar").args(["-xf", archive]).current_dir(&folder).status();
-        assert!(unpacked.expect("tar should be available").success());
-        let read =
-            |name: &str| fs::read(folder.join(name)).expect("the file should be in the archive");
-        let parts: Value =
-            serde_json::from_slice(&read("manifest.json")).expect("the manifest should be JSON");
-        let config = &parts[0]["Config"];
-        let layer = &parts[0]["Layers"][0];
-        let config = read(config.as_str().expect("the manifest should name a config"));
-        let layer = read(layer.as_str().expect("the manifest should name a layer"));
-        let described: Value = serde_json::from_slice(&config).expect("the config should be JSON");
+        let status = Command::new("tar").args(["-xf", archive]).current_dir(&dir).status();
+        assert!(status.expect("tar should be available").success());
+        let read_file =
+            |name: &str| fs::read(dir.join(name)).expect("the file should be in the archive");
+        let contents: Value =
+            serde_json::from_slice(&read_file("manifest.json")).expect("the manifest should be JSON");
+        let config = &contents[0]["Config"];
+        let layer = &contents[0]["Layers"][0];
+        let config = read_file(config.as_str().expect("the manifest should name a config"));
+        let layer = read_file(layer.as_str().expect("the manifest should name a layer"));
+        let config_json: Value = serde_json::from_slice(&config).expect("the config should be JSON");
         let layer_digest =
-            described["rootfs"]["diff_ids"][0].as_str().expect("the config should list a layer");
-        let config_digest = parts[0]["Config"].as_str().expect("the manifest should name a config");
+            config_json["rootfs"]["diff_ids"][0].as_str().expect("the config should list a layer");
+        let config_digest = contents[0]["Config"].as_str().expect("the manifest should name a config");
         let config_digest =
             config_digest.rsplit('/').next().expect("the config path should have a file name");
         let config_digest = format!("sha256:{}", config_digest.trim_end_matches(".json"));
@@ -71,7 +71,7 @@ impl Registry {
                 "digest": layer_digest,
             }],
         });
-        let octets = "application/octet-stream";
+        let octet_stream = "application/octet-stream";
         let manifest = manifest.to_string().into_bytes();
         fs::write(scratch.path("manifest"), &manifest)
             .expect("the scratch directory should be writable");
@@ -83,8 +83,8 @@ impl Registry {
             ("/v2/".to_owned(), ("application/json", b"{}".to_vec())),
             ("/v2/private/box/manifests/1".to_owned(), (MANIFEST, manifest.clone())),
             (format!("/v2/private/box/manifests/sha256:{digest}"), (MANIFEST, manifest)),
-            (format!("/v2/private/box/blobs/{config_digest}"), (octets, config)),
-            (format!("/v2/private/box/blobs/{layer_digest}"), (octets, layer)),
+            (format!("/v2/private/box/blobs/{config_digest}"), (octet_stream, config)),
+            (format!("/v2/private/box/blobs/{layer_digest}"), (octet_stream, layer)),
         ];
         let listener = TcpListener::bind("0.0.0.0:0").expect("a port should be free");
         let port = listener.local_addr().expect("the listener should have an address").port();
@@ -120,19 +120,19 @@ fn respond(mut stream: TcpStream, pages: &Pages) {
     let mut words = head.split(' ');
     let method = words.next().unwrap_or_default();
     let path = words.next().unwrap_or_default();
-    let is_known = head.lines().any(|line| {
+    let is_authorized = head.lines().any(|line| {
         line.split_once(": ").is_some_and(|(name, value)| {
             name.eq_ignore_ascii_case("authorization") && value == BASIC
         })
     });
-    let nothing = ("application/json", b"{}".to_vec());
-    let (status, (kind, body)) = match pages.get(path).filter(|_| is_known) {
+    let empty_page = ("application/json", b"{}".to_vec());
+    let (status, (content_type, body)) = match pages.get(path).filter(|_| is_authorized) {
         Some(page) => ("200 OK", page),
-        None if is_known => ("404 Not Found", &nothing),
-        None => ("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"private\"", &nothing),
+        None if is_authorized => ("404 Not Found", &empty_page),
+        None => ("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"private\"", &empty_page),
     };
     let head = format!(
-        "HTTP/1.1 {status}\r\nDocker-Distribution-Api-Version: registry/2.0\r\nContent-Type: {kind}\r\n\
+        "HTTP/1.1 {status}\r\nDocker-Distribution-Api-Version: registry/2.0\r\nContent-Type: {content_type}\r\n\
          Content-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()
     );

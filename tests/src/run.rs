@@ -28,9 +28,9 @@ impl Run {
     /// Like `of`, for a program that is already running.
     pub fn of_child(child: Child) -> Self {
         let output = child.wait_with_output().expect("the program should be waitable");
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let stdout = text(output.stdout);
-        let stderr = without_waiting(&text(output.stderr));
+        let to_string = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        let stdout = to_string(output.stdout);
+        let stderr = without_waiting(&to_string(output.stderr));
         Self { code: output.status.code(), stdout, stderr }
     }
 
@@ -69,11 +69,11 @@ impl Run {
 }
 
 fn without_waiting(stderr: &str) -> String {
-    let starts = [
+    let prefixes = [
         "waiting for the managers to elect a leader",
         "waiting for the daemon to respond\n",
         "in progress on ",
     ];
-    let is_waiting = |line: &str| starts.iter().any(|start| line.starts_with(start));
+    let is_waiting = |line: &str| prefixes.iter().any(|prefix| line.starts_with(prefix));
     stderr.split_inclusive('\n').filter(|line| !is_waiting(line)).collect()
 }

@@ -32,13 +32,13 @@ impl Scratch {
     }
 
     /// Returns a path inside the directory.
-    pub fn path(&self, inside: &str) -> PathBuf {
-        self.path.join(inside)
+    pub fn path(&self, relative_path: &str) -> PathBuf {
+        self.path.join(relative_path)
     }
 
     /// Writes a file and returns its path.
-    pub fn file(&self, inside: &str, content: &[u8]) -> PathBuf {
-        let path = self.path(inside);
+    pub fn file(&self, relative_path: &str, content: &[u8]) -> PathBuf {
+        let path = self.path(relative_path);
         fs::write(&path, content).expect("the scratch directory should be writable");
         path
     }

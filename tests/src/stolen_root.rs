@@ -23,19 +23,19 @@ impl StolenRoot {
     pub fn of(node: &Node) -> Self {
         let random = coffer_os::entropy::source();
         let key = KeyDocument::generate(&random).expect("key generation should succeed");
-        let signing =
+        let signing_key =
             SigningKey::parse(key.expose(), &random).expect("a generated key should parse");
         let now_secs = coffer_os::clock::now().secs();
         let plan = RootPlan { cluster: "stolen", generation: 9, now_secs, serial: [7; 20] };
-        let certificate = issue_root(&plan, &signing).expect("signing should succeed");
+        let certificate = issue_root(&plan, &signing_key).expect("signing should succeed");
         let files = ["root.pem", "root.key"].map(|name| node.scratch().path(name));
         for (path, text) in files.iter().zip([&certificate, &pem(key.expose())]) {
             std::fs::write(path, text).expect("the scratch directory should be writable");
         }
-        let [public, private] =
+        let [cert_path, key_path] =
             files.each_ref().map(|path| path.to_str().expect("test paths are UTF-8"));
-        let rotated = ["cluster", "ca", "--rotate", "--ca-cert", public, "--ca-key", private];
-        assert_eq!(node.coffer(&rotated).code, Some(0));
+        let rotate_args = ["cluster", "ca", "--rotate", "--ca-cert", cert_path, "--ca-key", key_path];
+        assert_eq!(node.coffer(&rotate_args).code, Some(0));
         assert_eq!(node.coffer(&["cluster", "ca"]).assert_ok(), certificate);
         Self { key, certificate }
     }
@@ -50,8 +50,8 @@ impl StolenRoot {
         let random = coffer_os::entropy::source();
         let root =
             SigningKey::parse(self.key.expose(), &random).expect("a generated key should parse");
-        let own = KeyDocument::generate(&random).expect("key generation should succeed");
-        let public = SigningKey::parse(own.expose(), &random)
+        let leaf_key = KeyDocument::generate(&random).expect("key generation should succeed");
+        let public_key = SigningKey::parse(leaf_key.expose(), &random)
             .expect("a generated key should parse")
             .public_key();
         let plan = LeafPlan {
@@ -63,8 +63,8 @@ impl StolenRoot {
             serial: [8; 20],
         };
         let chain =
-            issue_leaf(&plan, &public, &self.certificate, &root).expect("signing should succeed");
-        Credentials { chain, key: own.expose().to_vec().into(), roots: self.certificate.clone() }
+            issue_leaf(&plan, &public_key, &self.certificate, &root).expect("signing should succeed");
+        Credentials { chain, key: leaf_key.expose().to_vec().into(), roots: self.certificate.clone() }
     }
 }
 

@@ -113,8 +113,8 @@ async fn repeat_call(addr: SocketAddr, path: &'static str) -> io::Result<()> {
     loop {
         let mut grpc = Grpc::new(channel.clone());
         grpc.ready().await.map_err(io::Error::other)?;
-        let answered = grpc.unary(Request::new(Vec::new()), PathAndQuery::from_static(path), Bytes);
-        if answered.await.is_err_and(|status| status.code() == Code::Unavailable) {
+        let response = grpc.unary(Request::new(Vec::new()), PathAndQuery::from_static(path), Bytes);
+        if response.await.is_err_and(|status| status.code() == Code::Unavailable) {
             return Ok(());
         }
     }
@@ -140,7 +140,7 @@ pub fn port(node: &Node) -> SocketAddr {
 /// starts.
 pub fn raise_descriptor_limit(count: u64) {
     let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.current.map(|now| now.max(count));
-    limit.maximum = limit.maximum.map(|most| most.max(count));
+    limit.current = limit.current.map(|current| current.max(count));
+    limit.maximum = limit.maximum.map(|max| max.max(count));
     setrlimit(Resource::Nofile, limit).expect("raising the descriptor limit should succeed");
 }

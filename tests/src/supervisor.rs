@@ -9,9 +9,9 @@ use crate::wait::{wait_for, wait_until, wait_until_none};
 
 /// Returns the supervised daemon, if one is running.
 fn held(node: &Node) -> Option<Process> {
-    let held = with_argument("--held");
-    let own = with_argument(node.scratch().name());
-    processes::first(own.into_iter().filter(|pid| held.contains(pid)).collect())
+    let supervised_pids = with_argument("--held");
+    let node_pids = with_argument(node.scratch().name());
+    processes::first(node_pids.into_iter().filter(|pid| supervised_pids.contains(pid)).collect())
 }
 
 /// Waits for the supervised daemon and returns it.
@@ -24,7 +24,7 @@ pub fn daemon(node: &Node) -> Process {
 #[track_caller]
 pub fn wait_for_another(node: &Node, before: Process) {
     wait_until("a new daemon is ready", || {
-        held(node).is_some_and(|now| now != before)
+        held(node).is_some_and(|current| current != before)
             && node.coffer(&["service", "ls"]).code == Some(0)
     });
 }
@@ -40,15 +40,15 @@ pub fn kill_daemon(node: &Node) {
 /// Kills a daemon whose supervisor is gone, and waits for its descendants to exit.
 #[track_caller]
 pub fn kill_orphan(node: &Node) {
-    let held = with_argument("--held");
-    let own = || with_argument(node.scratch().name()).into_iter().filter(|pid| held.contains(pid));
-    let family: Vec<_> = own().flat_map(family).collect();
-    for pid in own() {
+    let supervised_pids = with_argument("--held");
+    let node_pids = || with_argument(node.scratch().name()).into_iter().filter(|pid| supervised_pids.contains(pid));
+    let family: Vec<_> = node_pids().flat_map(family).collect();
+    for pid in node_pids() {
         let pid = Pid::from_raw(pid.try_into().expect("the PID should be valid"));
         kill_process(pid.expect("the PID should be valid"), Signal::KILL).ok();
     }
     wait_until_none("the daemon's processes", || {
-        family.iter().filter(|one| one.is_alive()).collect::<Vec<_>>()
+        family.iter().filter(|process| process.is_alive()).collect::<Vec<_>>()
     });
 }
 

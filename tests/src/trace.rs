@@ -48,7 +48,7 @@ pub struct Region {
 impl Region {
     /// Returns whether the region has all the flags of guarded pages.
     pub fn is_guarded(&self) -> bool {
-        ["lo", "dd", "wf"].iter().all(|wanted| self.flags.iter().any(|flag| flag == wanted))
+        ["lo", "dd", "wf"].iter().all(|required| self.flags.iter().any(|flag| flag == required))
     }
 }
 
@@ -68,8 +68,8 @@ impl Default for Trace {
 impl Trace {
     /// Creates a unique random trace.
     pub fn new() -> Self {
-        let [one, two] = [random_number(), random_number()].map(u64::to_le_bytes);
-        let pattern = [one, two].concat();
+        let [first, second] = [random_number(), random_number()].map(u64::to_le_bytes);
+        let pattern = [first, second].concat();
         // Use a multiple of 48 bytes, so that the pattern also repeats evenly in base64.
         Self::of(&pattern.repeat(9))
     }
@@ -79,14 +79,14 @@ impl Trace {
         assert!(bytes.len() >= PERIOD, "a shorter trace would cause false matches");
         let lower: String = HEXLOWER.encode(bytes);
         let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
-        for letters in [b"+/", b"-_"] {
-            forms.extend((0..3).map(|shift| base64(&bytes[shift..], letters)));
+        for last_two in [b"+/", b"-_"] {
+            forms.extend((0..3).map(|shift| base64(&bytes[shift..], last_two)));
         }
         let windows = forms.iter().flat_map(|form| form.windows(WORD));
         let words: BTreeSet<_> = windows.map(word).collect();
         let mut first_bytes = [false; 256];
-        for one in &words {
-            first_bytes[usize::from(one.to_le_bytes()[0])] = true;
+        for word in &words {
+            first_bytes[usize::from(word.to_le_bytes()[0])] = true;
         }
         Self { bytes: bytes.to_vec(), words, first_bytes }
     }
@@ -98,16 +98,16 @@ impl Trace {
 
     /// Returns the offset of the first fragment in `bytes`, which must start on a `WORD` boundary.
     pub fn first_in(&self, bytes: &[u8]) -> Option<usize> {
-        let hit = |chunk: &[u8]| {
+        let is_match = |chunk: &[u8]| {
             self.first_bytes[usize::from(chunk[0])] && self.words.contains(&word(chunk))
         };
         for (page, start) in bytes.chunks(PAGE).zip((0..).step_by(PAGE)) {
             // Most pages contain only zeros, and can be skipped quickly.
-            let found = || page.chunks_exact(WORD).position(hit);
+            let find_match = || page.chunks_exact(WORD).position(is_match);
             if page != &[0; PAGE][..page.len()]
-                && let Some(at) = found()
+                && let Some(index) = find_match()
             {
-                return Some(start + at * WORD);
+                return Some(start + index * WORD);
             }
         }
         None
@@ -116,11 +116,11 @@ impl Trace {
     /// Searches all readable memory of a process, and returns the first match in each region.
     pub fn matches_in(&self, pid: u32) -> io::Result<Vec<MemoryMatch>> {
         let memory = File::open(format!("/proc/{pid}/mem"))?;
-        let found = |region: Region| {
+        let find_match = |region: Region| {
             let address = self.first_in_region(&memory, &region)?;
             Some(MemoryMatch { address, is_guarded: region.is_guarded(), region: region.line })
         };
-        Ok(regions(pid)?.into_iter().filter_map(found).collect())
+        Ok(regions(pid)?.into_iter().filter_map(find_match).collect())
     }
 
     fn first_in_region(&self, memory: &File, region: &Region) -> Option<u64> {
@@ -129,13 +129,13 @@ impl Trace {
         while address < region.end {
             let length = usize::try_from(region.end - address).ok()?.min(READ_BYTES);
             // The region may have been unmapped, or the kernel may not allow reading it.
-            let read =
-                memory.read_at(&mut buffer[..length], address).ok().filter(|read| *read > 0)?;
-            if let Some(at) = self.first_in(&buffer[..read]) {
-                return Some(address + u64::try_from(at).ok()?);
+            let count =
+                memory.read_at(&mut buffer[..length], address).ok().filter(|count| *count > 0)?;
+            if let Some(offset) = self.first_in(&buffer[..count]) {
+                return Some(address + u64::try_from(offset).ok()?);
             }
             // Reads cover whole pages except at the end, so no word is split between two reads.
-            address += u64::try_from(read).ok()?;
+            address += u64::try_from(count).ok()?;
         }
         None
     }
@@ -146,11 +146,11 @@ fn word(bytes: &[u8]) -> u64 {
 }
 
 fn base64(bytes: &[u8], last_two: &[u8; 2]) -> Vec<u8> {
-    let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-    let letters = [letters.as_slice(), last_two].concat();
+    let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+    let alphabet = [alphabet.as_slice(), last_two].concat();
     let groups = bytes.chunks_exact(3).map(|group| {
         let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte));
-        [18, 12, 6, 0].map(|shift| letters[(bits >> shift) & 63])
+        [18, 12, 6, 0].map(|shift| alphabet[(bits >> shift) & 63])
     });
     groups.flatten().collect()
 }
@@ -170,9 +170,9 @@ pub fn regions(pid: u32) -> io::Result<Vec<Region>> {
     }
     let is_readable = |region: &Region| region.line.contains(" r");
     // Skip the kernel's pages, which are the same in every process.
-    let is_kernels =
+    let is_kernel =
         |region: &Region| ["[vvar", "[vsyscall"].iter().any(|name| region.line.contains(name));
-    Ok(regions.into_iter().filter(|region| is_readable(region) && !is_kernels(region)).collect())
+    Ok(regions.into_iter().filter(|region| is_readable(region) && !is_kernel(region)).collect())
 }
 
 fn bounds(line: &str) -> Option<(u64, u64)> {

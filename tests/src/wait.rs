@@ -15,43 +15,43 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The divisor that turns the elapsed time into the delay between polls.
 const PAUSE_SHARE: u32 = 10;
 
-/// Waits until the condition holds. Panics with `what` after `WAIT_TIMEOUT`.
+/// Waits until the condition holds. Panics with `description` after `WAIT_TIMEOUT`.
 #[track_caller]
-pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(
             start.elapsed() < WAIT_TIMEOUT,
-            "timed out after {} s waiting for: {what}",
+            "timed out after {} s waiting for: {description}",
             WAIT_TIMEOUT.as_secs()
         );
         pause(start);
     }
 }
 
-/// Polls until `look` returns a value. Panics with `what` after `WAIT_TIMEOUT`.
+/// Polls until `poll` returns a value. Panics with `description` after `WAIT_TIMEOUT`.
 #[track_caller]
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let mut found = None;
-    wait_until(what, || {
-        found = look();
-        found.is_some()
+pub fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let mut value = None;
+    wait_until(description, || {
+        value = poll();
+        value.is_some()
     });
-    found.expect("the wait ended with a value")
+    value.expect("the wait ended with a value")
 }
 
-/// Polls until `left` returns an empty list. Panics with the remaining items after `WAIT_TIMEOUT`.
+/// Polls until `poll` returns an empty list. Panics with the remaining items after `WAIT_TIMEOUT`.
 #[track_caller]
-pub fn wait_until_none<T: Debug>(what: &str, mut left: impl FnMut() -> Vec<T>) {
+pub fn wait_until_none<T: Debug>(description: &str, mut poll: impl FnMut() -> Vec<T>) {
     let start = Instant::now();
     loop {
-        let found = left();
-        if found.is_empty() {
+        let remaining = poll();
+        if remaining.is_empty() {
             return;
         }
         assert!(
             start.elapsed() < WAIT_TIMEOUT,
-            "{what}: still present after {} s: {found:?}",
+            "{description}: still present after {} s: {remaining:?}",
             WAIT_TIMEOUT.as_secs()
         );
         pause(start);
@@ -74,23 +74,23 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Polls for `time`, and panics with `what` as soon as the condition is false.
+/// Polls for `duration`, and panics with `description` as soon as the condition is false.
 #[track_caller]
-pub fn holds_for(what: &str, time: Duration, mut condition: impl FnMut() -> bool) {
+pub fn holds_for(description: &str, duration: Duration, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while start.elapsed() < time {
-        assert!(condition(), "no longer true after {:?}: {what}", start.elapsed());
+    while start.elapsed() < duration {
+        assert!(condition(), "no longer true after {:?}: {description}", start.elapsed());
         thread::sleep(PAUSE_MAX);
     }
 }
 
-/// Waits until the condition has held continuously for `time`. This tolerates a spurious election
+/// Waits until the condition has held continuously for `duration`. This tolerates a spurious election
 /// on a busy machine.
 #[track_caller]
-pub fn wait_until_lasting(what: &str, time: Duration, mut condition: impl FnMut() -> bool) {
+pub fn wait_until_lasting(description: &str, duration: Duration, mut condition: impl FnMut() -> bool) {
     let mut since = None;
-    wait_until(what, || {
+    wait_until(description, || {
         since = condition().then(|| since.unwrap_or_else(Instant::now));
-        since.is_some_and(|since| since.elapsed() >= time)
+        since.is_some_and(|since| since.elapsed() >= duration)
     });
 }

@@ -259,12 +259,12 @@ pub struct Finding {
     pub tested_by: &'static str,
 }
 
-const fn bad(what: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
-    Finding { what, is_bad: true, text, tested_by }
+const fn bad(subject: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
+    Finding { what: subject, is_bad: true, text, tested_by }
 }
 
-const fn poor(what: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
-    Finding { what, is_bad: false, text, tested_by }
+const fn poor(subject: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
+    Finding { what: subject, is_bad: false, text, tested_by }
 }
 
 const MACHINES: &str = "doctor_finds_machine_problems";
@@ -313,14 +313,14 @@ impl Warning {
     }
 
     /// Returns whether an actual warning matches this row.
-    pub fn is(&self, given: &str) -> bool {
+    pub fn is(&self, actual: &str) -> bool {
         let mut parts = self.text.split(['{', '}']).step_by(2);
         let first = parts.next().unwrap_or_default();
-        let Some(mut rest) = given.strip_prefix(first) else { return false };
+        let Some(mut rest) = actual.strip_prefix(first) else { return false };
         parts.all(|part| {
-            let found = rest.find(part);
-            rest = found.map_or("", |at| &rest[at + part.len()..]);
-            found.is_some()
+            let position = rest.find(part);
+            rest = position.map_or("", |offset| &rest[offset + part.len()..]);
+            position.is_some()
         })
     }
 }

@@ -59,16 +59,16 @@ impl Wire {
 
     /// Creates a lazy client for `--api-addr`. The trusted root, certificate and key are all PEM.
     pub fn remote(addr: &str, root: &str, certificate: &str, key: &str) -> Self {
-        let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let to_der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let mut roots = RootCertStore::empty();
-        roots.add(der(root)).unwrap();
+        roots.add(to_der(root)).unwrap();
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         let config =
             ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
         let config =
             config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let tls = TlsConnector::from(Arc::new(
-            config.with_client_auth_cert(vec![der(certificate)], key).unwrap(),
+            config.with_client_auth_cert(vec![to_der(certificate)], key).unwrap(),
         ));
         let addr = addr.to_owned();
         let connector = tower::service_fn(move |_: Uri| {
@@ -103,8 +103,8 @@ impl Wire {
             let call = async {
                 let mut grpc = self.ready().await?;
                 let path = PathAndQuery::try_from(path).expect("the path should be valid");
-                let answer = grpc.unary(Request::new(message), path, Bytes).await?;
-                Ok(answer.into_inner())
+                let response = grpc.unary(Request::new(message), path, Bytes).await?;
+                Ok(response.into_inner())
             };
             tokio::time::timeout(time_limit, call).await.ok()
         })
@@ -115,8 +115,8 @@ impl Wire {
         self.runtime.block_on(async {
             let mut grpc = self.ready().await?;
             let path = PathAndQuery::try_from(path).expect("the path should be valid");
-            let answer = grpc.unary(Request::new(message), path, Bytes).await?;
-            Ok(answer.into_inner())
+            let response = grpc.unary(Request::new(message), path, Bytes).await?;
+            Ok(response.into_inner())
         })
     }
 
@@ -127,19 +127,19 @@ impl Wire {
 
     /// Makes a server-streaming call.
     pub fn stream(&self, path: &str, message: Vec<u8>) -> Result<Stream<'_>, Status> {
-        let answers = self.runtime.block_on(async {
+        let responses = self.runtime.block_on(async {
             let mut grpc = self.ready().await?;
             let path = PathAndQuery::try_from(path).expect("the path should be valid");
             grpc.server_streaming(Request::new(message), path, Bytes).await
         });
-        Ok(Stream { wire: self, answers: answers?.into_inner() })
+        Ok(Stream { wire: self, answers: responses?.into_inner() })
     }
 
-    /// Reads a stream until it ends, fails, or `most` has elapsed.
-    pub fn drain(&self, path: &str, message: Vec<u8>, most: Duration) {
-        let Ok(Stream { mut answers, .. }) = self.stream(path, message) else { return };
-        let all = async { while let Ok(Some(_)) = answers.message().await {} };
-        self.runtime.block_on(async { tokio::time::timeout(most, all).await.ok() });
+    /// Reads a stream until it ends, fails, or `time_limit` has elapsed.
+    pub fn drain(&self, path: &str, message: Vec<u8>, time_limit: Duration) {
+        let Ok(Stream { answers: mut responses, .. }) = self.stream(path, message) else { return };
+        let read_all = async { while let Ok(Some(_)) = responses.message().await {} };
+        self.runtime.block_on(async { tokio::time::timeout(time_limit, read_all).await.ok() });
     }
 
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
@@ -190,8 +190,8 @@ impl Encoder for Bytes {
     type Item = Vec<u8>;
     type Error = Status;
 
-    fn encode(&mut self, item: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&item);
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
         Ok(())
     }
 }
@@ -211,13 +211,13 @@ impl Decoder for Bytes {
 pub fn varint(mut number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
-        let seven = u8::try_from(number & 0x7f).expect("seven bits fit in a byte");
+        let low_bits = u8::try_from(number & 0x7f).expect("seven bits fit in a byte");
         number >>= 7;
         if number == 0 {
-            bytes.push(seven);
+            bytes.push(low_bits);
             return bytes;
         }
-        bytes.push(seven | 0x80);
+        bytes.push(low_bits | 0x80);
     }
 }
 

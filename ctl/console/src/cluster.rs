@@ -66,8 +66,8 @@ impl Cluster {
     pub(crate) async fn channel(&self) -> Result<Channel, Status> {
         let mut shared = self.connection.lock().await;
         let logged_in_at = self.environment.logged_in_at();
-        let channel = match shared.take().filter(|open| open.logged_in_at == logged_in_at) {
-            Some(open) => open.channel,
+        let channel = match shared.take().filter(|connection| connection.logged_in_at == logged_in_at) {
+            Some(connection) => connection.channel,
             None => self.environment.connect().await?,
         };
         *shared = Some(Connection { channel: channel.clone(), logged_in_at });

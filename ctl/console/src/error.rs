@@ -43,8 +43,8 @@ impl From<Status> for ConsoleError {
     fn from(error: Status) -> Self {
         // Only transport errors have a source. Their text describes HTTP/2 internals.
         if error.source().is_some() {
-            let lost = "The connection to the manager was lost. Check cofferd and the network.";
-            return Status::unavailable(lost).into();
+            let message = "The connection to the manager was lost. Check cofferd and the network.";
+            return Status::unavailable(message).into();
         }
         let (status, title) = match error.code() {
             Code::InvalidArgument => (StatusCode::BAD_REQUEST, "Invalid request"),

@@ -130,19 +130,19 @@ impl Guard {
             format!("{SESSION_COOKIE}{session}; HttpOnly; SameSite=Strict; Path=/{path}/");
         let cookies = AppendHeaders([(SET_COOKIE, session), (SET_COOKIE, receipt)]);
         // Removes any service worker that an earlier server on this port registered.
-        let clear = [("clear-site-data", "\"storage\"")];
+        let clear_storage = [("clear-site-data", "\"storage\"")];
         let next = format!("/{path}/overview");
         // A redirect would still count as cross-site, so the browser would withhold the cookie.
         if request.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
             let page = Entrance { title: "Opening the console", message: "", next: Some(&next) };
-            return (cookies, clear, Html(page.to_string())).into_response();
+            return (cookies, clear_storage, Html(page.to_string())).into_response();
         }
-        (cookies, clear, Redirect::to(&next)).into_response()
+        (cookies, clear_storage, Redirect::to(&next)).into_response()
     }
 }
 
 fn has_exactly(request: &Parts, name: HeaderName, value: &str) -> bool {
-    request.headers.get_all(name).iter().map(|found| found.as_bytes()).eq([value.as_bytes()])
+    request.headers.get_all(name).iter().map(|header| header.as_bytes()).eq([value.as_bytes()])
 }
 
 /// Checks every cookie as bytes, since other local servers can add any cookie under any name.

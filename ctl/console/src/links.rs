@@ -26,7 +26,7 @@ impl Token {
     /// Compares the token with `other` in constant time. Only the length can leak.
     pub(crate) fn equals(&self, other: &[u8]) -> bool {
         let pairs = self.0.bytes().zip(other);
-        let difference = pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right)));
+        let difference = pairs.fold(0, |bits, (left, right)| black_box(bits | (left ^ right)));
         difference == 0 && self.0.len() == other.len()
     }
 }

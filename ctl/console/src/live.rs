@@ -54,8 +54,8 @@ pub(crate) fn failed(cluster: &Cluster, error: ConsoleError) -> Response {
     Feed::respond(cluster, Content::Failed(error))
 }
 
-async fn snapshot(State(cluster): State<Cluster>, Query(shown): Query<Snapshot>) -> Response {
-    Feed::respond(&cluster, Content::Snapshot(shown))
+async fn snapshot(State(cluster): State<Cluster>, Query(snapshot): Query<Snapshot>) -> Response {
+    Feed::respond(&cluster, Content::Snapshot(snapshot))
 }
 
 async fn retry(State(cluster): State<Cluster>) -> Response {
@@ -91,8 +91,8 @@ impl Content {
     async fn next_fragment(&mut self, earliest: Instant) -> Result<String, ConsoleError> {
         let Self::Live(fragments) = self else { return std::future::pending().await };
         sleep_until(earliest).await;
-        let ended = || Err(Status::unavailable("The manager stopped sending updates.").into());
-        fragments.next().await.unwrap_or_else(ended)
+        let end_of_stream = || Err(Status::unavailable("The manager stopped sending updates.").into());
+        fragments.next().await.unwrap_or_else(end_of_stream)
     }
 }
 
@@ -207,8 +207,8 @@ impl Feed {
             identity: health.heartbeat().map_or("", |latest| &latest.identity),
             // An error page already shows the problem.
             error: error.filter(|_| !matches!(self.content, Content::ErrorPage)),
-            is_outdated: matches!(&self.content, Content::Snapshot(shown)
-                if health.reconnects != self.reconnects || shown.is_outdated(health)),
+            is_outdated: matches!(&self.content, Content::Snapshot(snapshot)
+                if health.reconnects != self.reconnects || snapshot.is_outdated(health)),
         })
     }
 }

@@ -65,13 +65,13 @@ impl Monitor {
 }
 
 pub(crate) fn subscribe(cluster: &Cluster) -> watch::Receiver<Health> {
-    let mut running = cluster.monitor.0.lock();
-    if let Some(health) = &*running {
+    let mut publisher = cluster.monitor.0.lock();
+    if let Some(health) = &*publisher {
         return health.subscribe();
     }
     let cluster = cluster.clone();
     let (health, receiver) = watch::channel(Health::default());
-    *running = Some(health.clone());
+    *publisher = Some(health.clone());
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -98,8 +98,8 @@ async fn stay_connected(cluster: &Cluster, health: &watch::Sender<Health>) {
     loop {
         let (error, next_delay) = match cluster.channel().await {
             Ok(channel) => {
-                let ended = Box::pin(follow(channel, health, &mut delay)).await;
-                (ended.err().unwrap_or_else(no_response), RETRY_MAX.min(delay * 2))
+                let outcome = Box::pin(follow(channel, health, &mut delay)).await;
+                (outcome.err().unwrap_or_else(no_response), RETRY_MAX.min(delay * 2))
             }
             Err(error) => (error, RETRY_MIN * 2),
         };
@@ -118,8 +118,8 @@ async fn follow(
     delay: &mut Duration,
 ) -> Result<(), Status> {
     let mut client = MonitorClient::new(channel);
-    let started = timeout(FAILOVER_AFTER, client.heartbeats(MonitorRequest {})).await;
-    let mut heartbeats = started.map_err(|_| no_response())??.into_inner();
+    let response = timeout(FAILOVER_AFTER, client.heartbeats(MonitorRequest {})).await;
+    let mut heartbeats = response.map_err(|_| no_response())??.into_inner();
     let mut healthy_at = Instant::now();
     loop {
         let latest = match timeout(SILENCE_MAX, heartbeats.message()).await.ok().transpose()? {

@@ -99,7 +99,7 @@ pub(crate) async fn frame(
     if let Some(error) = head.extensions.remove::<ConsoleError>().filter(|_| method == Method::GET)
     {
         // An `EventSource` cannot read an error response.
-        if headers.get(ACCEPT).is_some_and(|kind| kind == live::EVENT_STREAM) {
+        if headers.get(ACCEPT).is_some_and(|media_type| media_type == live::EVENT_STREAM) {
             return live::failed(&cluster, error);
         }
         if error.is_temporary() {

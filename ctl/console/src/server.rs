@@ -87,7 +87,7 @@ impl Server {
 
     /// Serves requests until two clients use the same link.
     pub async fn serve(&self) -> LinkReused {
-        let mut open = Vec::new();
+        let mut connections = Vec::new();
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -98,8 +98,8 @@ impl Server {
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
-            make_room(&mut open);
-            open.push(self.spawn(stream));
+            make_room(&mut connections);
+            connections.push(self.spawn(stream));
             // Let the connection read its request before a flood of newer ones can displace it.
             tokio::task::yield_now().await;
         }
@@ -110,9 +110,9 @@ impl Server {
         let has_session = Arc::new(AtomicBool::new(false));
         let guard = Arc::clone(&self.guard);
         let router = self.router.clone();
-        let flag = Arc::clone(&has_session);
+        let session_flag = Arc::clone(&has_session);
         let task = tokio::spawn(async move {
-            let service = service_fn(|request| respond(&guard, &router, &flag, request));
+            let service = service_fn(|request| respond(&guard, &router, &session_flag, request));
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
             http.max_buf_size(HEADER_BYTES_MAX);
@@ -130,11 +130,11 @@ impl Drop for Connection {
 
 /// Closes the oldest connection without a session if the limit is reached. Refusing the new one
 /// instead would let another user lock the browser out.
-fn make_room(open: &mut Vec<Connection>) {
-    open.retain(|connection| !connection.task.is_finished());
-    if open.len() >= CONNECTIONS_MAX {
-        let oldest = open.iter().position(|other| !other.has_session.load(Ordering::Relaxed));
-        open.remove(oldest.unwrap_or(0));
+fn make_room(connections: &mut Vec<Connection>) {
+    connections.retain(|connection| !connection.task.is_finished());
+    if connections.len() >= CONNECTIONS_MAX {
+        let oldest = connections.iter().position(|connection| !connection.has_session.load(Ordering::Relaxed));
+        connections.remove(oldest.unwrap_or(0));
     }
 }
 
@@ -155,7 +155,7 @@ async fn respond(
 }
 
 fn router(cluster: Cluster) -> Router {
-    let missing = ConsoleError::from(Status::not_found("The console has no such page."));
+    let not_found = ConsoleError::from(Status::not_found("The console has no such page."));
     let mut wrong_method = ConsoleError::invalid("Go back, and use the buttons on the page.");
     wrong_method.status = StatusCode::METHOD_NOT_ALLOWED;
     screens::routes()
@@ -164,7 +164,7 @@ fn router(cluster: Cluster) -> Router {
         .route("/console.js", get(assets::SCRIPT))
         .route("/icon.svg", get(assets::ICON))
         .route("/proof", get(StatusCode::NO_CONTENT))
-        .fallback(missing)
+        .fallback(not_found)
         .method_not_allowed_fallback(wrong_method)
         .layer(map_response_with_state(cluster.clone(), page::frame))
         .with_state(cluster)

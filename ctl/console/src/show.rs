@@ -11,8 +11,8 @@ pub(crate) const NS_PER_SEC: i64 = 1_000_000_000;
 
 /// Returns a relative URL. Empty parameters are left out.
 pub(crate) fn url(path: &str, parameters: &[(&str, &str)]) -> String {
-    let set = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let pairs: Vec<_> = set.map(|(key, value)| format!("{key}={}", encode(value))).collect();
+    let present = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let pairs: Vec<_> = present.map(|(key, value)| format!("{key}={}", encode(value))).collect();
     if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) }
 }
 
@@ -40,8 +40,8 @@ pub(crate) fn count(value: u64, noun: &str) -> String {
 /// Formats an approximate duration, such as `3 days`.
 pub(crate) fn duration(secs: u64) -> String {
     let units = [(31_536_000, "year"), (86_400, "day"), (3_600, "hour"), (60, "minute")];
-    let fits = |(size, _): &(u64, &str)| secs == *size || secs >= 2 * size;
-    let (size, unit) = units.into_iter().find(fits).unwrap_or((1, "second"));
+    let is_suitable = |(size, _): &(u64, &str)| secs == *size || secs >= 2 * size;
+    let (size, unit) = units.into_iter().find(is_suitable).unwrap_or((1, "second"));
     count(secs.saturating_add(size / 2) / size, unit)
 }
 
@@ -60,13 +60,13 @@ impl HtmlSafe for Moment {}
 
 impl Moment {
     /// Takes two Unix times in nanoseconds.
-    pub(crate) fn new(now: i64, at: i64) -> Self {
-        let text = match at.saturating_sub(now) / NS_PER_SEC {
+    pub(crate) fn new(now: i64, time: i64) -> Self {
+        let text = match time.saturating_sub(now) / NS_PER_SEC {
             -9..=0 => "just now".to_owned(),
             secs @ ..0 => format!("{} ago", duration(secs.unsigned_abs())),
             secs => format!("in {}", duration(secs.unsigned_abs())),
         };
-        Self { exact: Timestamp::from_nanos(u64::try_from(at).unwrap_or(0)).to_second(), text }
+        Self { exact: Timestamp::from_nanos(u64::try_from(time).unwrap_or(0)).to_second(), text }
     }
 }
 

@@ -5,7 +5,7 @@ use super::ParseArgError;
 /// Parses `1024`, `512k`, `512m`, `1.5g` or `2GiB` into bytes. Units are powers of 1,024, as in
 /// Docker.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, ParseArgError> {
-    let end = text.find(|one: char| !one.is_ascii_digit() && one != '.').unwrap_or(text.len());
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let unit = unit.trim().to_lowercase();
     let unit = unit.strip_suffix("ib").or_else(|| unit.strip_suffix('b')).unwrap_or(&unit);
@@ -44,9 +44,9 @@ fn parse_scaled(text: &str, factor: u64) -> Option<u64> {
         return None;
     }
     let whole = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let parts: u64 = format!("{fraction:0<9}").parse().ok()?;
-    let parts = u128::from(parts) * u128::from(factor) / 1_000_000_000;
-    factor.checked_mul(whole)?.checked_add(u64::try_from(parts).ok()?)
+    let billionths: u64 = format!("{fraction:0<9}").parse().ok()?;
+    let scaled_fraction = u128::from(billionths) * u128::from(factor) / 1_000_000_000;
+    factor.checked_mul(whole)?.checked_add(u64::try_from(scaled_fraction).ok()?)
 }
 
 #[cfg(test)]

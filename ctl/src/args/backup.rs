@@ -188,8 +188,8 @@ impl UpdateClusterArgs {
     /// Returns whether any backup setting was specified.
     pub(crate) fn has_backup_settings(&self) -> bool {
         let Self { backup_every, backup_keep, backup_recipient, backup_dir, .. } = self;
-        let is_named = backup_every.is_some() || backup_keep.is_some() || backup_dir.is_some();
-        is_named || !backup_recipient.is_empty()
+        let has_setting = backup_every.is_some() || backup_keep.is_some() || backup_dir.is_some();
+        has_setting || !backup_recipient.is_empty()
     }
 }
 

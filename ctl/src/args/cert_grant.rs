@@ -106,8 +106,8 @@ fn command(exec: Option<&str>) -> Option<String> {
 
 /// Parses a `--cert` value. The first field may be a bare target.
 pub(crate) fn parse(text: &str) -> Result<CertificateGrant, CertArgError> {
-    let fields = text.split(',').enumerate().map(|(at, field)| {
-        field.split_once('=').or_else(|| (at == 0).then_some(("target", field)))
+    let fields = text.split(',').enumerate().map(|(index, field)| {
+        field.split_once('=').or_else(|| (index == 0).then_some(("target", field)))
     });
     from_fields(&fields.collect::<Option<Vec<_>>>().ok_or(CertArgError::NotAPair)?)
 }
@@ -175,16 +175,16 @@ pub(crate) fn text(grant: &CertificateGrant) -> String {
 }
 
 fn fields(grant: &CertificateGrant) -> Vec<String> {
-    let mut all = vec![format!("profile={}", grant.profile)];
-    all.extend(grant.dns.iter().map(|name| format!("dns={name}")));
-    all.extend(grant.addresses.iter().map(|address| format!("ip={address}")));
-    all.extend(grant.usage.map(|usage| format!("use={}", usage.word())));
-    all.extend(grant.ttl_secs.map(|secs| format!("ttl={}", format_duration(secs))));
-    all.extend([format!("key={}", grant.key_type.word()), format!("per={}", grant.per.word())]);
-    all.extend(grant.uid.map(|uid| format!("uid={uid}")));
-    all.extend(grant.gid.map(|gid| format!("gid={gid}")));
-    all.push(format!("mode=0{:o}", grant.key_mode));
-    all.extend(grant.signal.map(|signal| format!("signal={signal}")));
-    all.extend(grant.exec.iter().map(|command| format!("exec={command}")));
-    all
+    let mut fields = vec![format!("profile={}", grant.profile)];
+    fields.extend(grant.dns.iter().map(|name| format!("dns={name}")));
+    fields.extend(grant.addresses.iter().map(|address| format!("ip={address}")));
+    fields.extend(grant.usage.map(|usage| format!("use={}", usage.word())));
+    fields.extend(grant.ttl_secs.map(|secs| format!("ttl={}", format_duration(secs))));
+    fields.extend([format!("key={}", grant.key_type.word()), format!("per={}", grant.per.word())]);
+    fields.extend(grant.uid.map(|uid| format!("uid={uid}")));
+    fields.extend(grant.gid.map(|gid| format!("gid={gid}")));
+    fields.push(format!("mode=0{:o}", grant.key_mode));
+    fields.extend(grant.signal.map(|signal| format!("signal={signal}")));
+    fields.extend(grant.exec.iter().map(|command| format!("exec={command}")));
+    fields
 }

@@ -217,16 +217,16 @@ impl SharedContainerArgs {
         put(&mut options.is_read_only, self.read_only);
         put(&mut options.init, self.init.map(Some));
         let privileges = &mut options.privileges;
-        let add = self.cap_add;
-        let drop = self.cap_drop;
+        let additions = self.cap_add;
+        let drops = self.cap_drop;
         // Remove each capability from both lists before adding it to one, so that the latest change
         // wins. Normalize the stored names first, because other clients may spell them differently.
-        let is_named =
-            |known: &String| add.iter().chain(&drop).any(|one| *one == capability(known));
-        privileges.added.retain(|known| !is_named(known));
-        privileges.dropped.retain(|known| !is_named(known));
-        privileges.added.extend(add);
-        privileges.dropped.extend(drop);
+        let is_changed =
+            |existing: &String| additions.iter().chain(&drops).any(|name| *name == capability(existing));
+        privileges.added.retain(|existing| !is_changed(existing));
+        privileges.dropped.retain(|existing| !is_changed(existing));
+        privileges.added.extend(additions);
+        privileges.dropped.extend(drops);
     }
 }
 
@@ -234,8 +234,8 @@ fn join(options: &mut ContainerOptions, networks: Vec<NetworkArg>) {
     for network in networks {
         match network {
             NetworkArg::Predefined(network) => options.network = network,
-            NetworkArg::Named(named) => {
-                replace(&mut options.networks, vec![named], |one| one.network.clone(), &[]);
+            NetworkArg::Named(attachment) => {
+                replace(&mut options.networks, vec![attachment], |attachment| attachment.network.clone(), &[]);
             }
         }
     }
@@ -264,13 +264,13 @@ impl ContainerArgs {
     }
 }
 
-fn replace<T, K: PartialEq>(known: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> K, remove: &[K]) {
-    let is_gone = |one: &T| {
-        let key_of_one = key(one);
-        remove.contains(&key_of_one) || add.iter().any(|added| key(added) == key_of_one)
+fn replace<T, K: PartialEq>(list: &mut Vec<T>, additions: Vec<T>, key: impl Fn(&T) -> K, removals: &[K]) {
+    let should_remove = |element: &T| {
+        let element_key = key(element);
+        removals.contains(&element_key) || additions.iter().any(|added| key(added) == element_key)
     };
-    known.retain(|one| !is_gone(one));
-    known.extend(add);
+    list.retain(|element| !should_remove(element));
+    list.extend(additions);
 }
 
 impl ChangeContainerArgs {
@@ -278,43 +278,43 @@ impl ChangeContainerArgs {
     pub(crate) fn apply(self, options: &mut ContainerOptions) -> Result<(), LabelsError> {
         let groups = &mut options.privileges.groups;
         let dns = &mut options.dns;
-        for (texts, add, remove) in [
+        for (texts, additions, removals) in [
             (groups, self.group_add, self.group_rm),
             (&mut dns.hosts, self.host_add, self.host_rm),
             (&mut dns.servers, self.dns_add, self.dns_rm),
             (&mut dns.search, self.dns_search_add, self.dns_search_rm),
             (&mut dns.options, self.dns_option_add, self.dns_option_rm),
         ] {
-            texts.retain(|known| !remove.contains(known) && !add.contains(known));
-            texts.extend(add);
+            texts.retain(|existing| !removals.contains(existing) && !additions.contains(existing));
+            texts.extend(additions);
         }
         let mut labels = options.labels.as_map().clone();
-        for (pairs, add, remove) in [
+        for (pairs, additions, removals) in [
             (&mut labels, self.container_label_add, self.container_label_rm),
             (&mut options.sysctls, self.sysctl_add, self.sysctl_rm),
         ] {
-            pairs.retain(|key, _| !remove.contains(key));
-            pairs.extend(add);
+            pairs.retain(|key, _| !removals.contains(key));
+            pairs.extend(additions);
         }
         options.labels = Labels::parse(labels)?;
         let mounts = &mut options.mounts;
         let ulimits = &mut options.ulimits;
         replace(mounts, self.mount_add, |mount| mount.target.clone(), &self.mount_rm);
         replace(ulimits, self.ulimit_add, |ulimit| ulimit.name.clone(), &self.ulimit_rm);
-        let is_gone = |known: &Port| {
-            let is_it =
-                |port: &Port| (port.protocol, port.target) == (known.protocol, known.target);
-            self.publish_rm.iter().any(is_it)
+        let should_remove = |existing: &Port| {
+            let has_same_target =
+                |port: &Port| (port.protocol, port.target) == (existing.protocol, existing.target);
+            self.publish_rm.iter().any(has_same_target)
                 || self.publish_add.iter().any(|port| {
-                    let is_of_node = port.published > 0 && port.published == known.published;
-                    port.protocol == known.protocol
-                        && (is_of_node
-                            || (port.target, port.published) == (known.target, known.published))
+                    let has_same_host_port = port.published > 0 && port.published == existing.published;
+                    port.protocol == existing.protocol
+                        && (has_same_host_port
+                            || (port.target, port.published) == (existing.target, existing.published))
                 })
         };
-        options.ports.retain(|known| !is_gone(known));
+        options.ports.retain(|existing| !should_remove(existing));
         options.ports.extend(self.publish_add);
-        options.networks.retain(|one| !self.network_rm.contains(&one.network));
+        options.networks.retain(|attachment| !self.network_rm.contains(&attachment.network));
         if self.network_rm.iter().any(|name| Network::predefined(name) == Some(options.network)) {
             options.network = Network::default();
         }
@@ -338,8 +338,8 @@ mod tests {
             source: Source::Volume(Volume { name: name.to_owned(), ..Volume::default() }),
         };
         let port = |text: &str| parse_port(text).unwrap();
-        let texts = |all: &[&str]| all.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
-        let typed = ContainerArgs {
+        let texts = |strings: &[&str]| strings.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+        let args = ContainerArgs {
             mounts: vec![mount("a", "/a"), mount("b", "/b")],
             ports: vec![port("8080:80"), port("443:80"), port("53:53/udp")],
             groups: texts(&["1", "2"]),
@@ -350,8 +350,8 @@ mod tests {
             },
             ..ContainerArgs::default()
         };
-        let mut options = typed.options().unwrap();
-        let typed = ChangeContainerArgs {
+        let mut options = args.options().unwrap();
+        let args = ChangeContainerArgs {
             mount_add: vec![mount("c", "/b")],
             mount_rm: texts(&["/a"]),
             publish_add: vec![port("8081:80"), port("8080:81")],
@@ -366,7 +366,7 @@ mod tests {
             },
             ..ChangeContainerArgs::default()
         };
-        typed.apply(&mut options).unwrap();
+        args.apply(&mut options).unwrap();
         assert_eq!(options.mounts, [mount("c", "/b")]);
         assert_eq!(options.ports, [port("443:80"), port("8081:80"), port("8080:81")]);
         assert_eq!((options.privileges.groups, options.limits.pids), (texts(&["2"]), 5));

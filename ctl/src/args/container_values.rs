@@ -94,11 +94,11 @@ struct MountFields {
 fn fields(text: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut is_quoted = false;
-    let mut letters = text.chars().peekable();
-    while let Some(letter) = letters.next() {
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
         let Some(field) = fields.last_mut() else { break };
-        match letter {
-            '"' if is_quoted && letters.peek() == Some(&'"') => field.extend(letters.next()),
+        match c {
+            '"' if is_quoted && chars.peek() == Some(&'"') => field.extend(chars.next()),
             '"' => is_quoted = !is_quoted,
             ',' if !is_quoted => fields.push(String::new()),
             other => field.push(other),
@@ -110,35 +110,35 @@ fn fields(text: &str) -> Vec<String> {
 /// Parses a mount such as `type=bind,source=/srv,target=/srv,readonly`. The default type is
 /// `volume`.
 pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
-    let mut typed = MountFields::default();
+    let mut parsed = MountFields::default();
     for field in fields(text) {
-        read_field(&mut typed, &field)?;
+        read_field(&mut parsed, &field)?;
     }
-    let MountFields { kind, source, target, is_read_only, propagation, mut volume, .. } = typed;
+    let MountFields { kind, source, target, is_read_only, propagation, mut volume, .. } = parsed;
     if target.is_empty() {
         return Err(ValueError::TargetMissing);
     }
     let kind = kind.unwrap_or_else(|| "volume".to_owned());
-    let other = |field: &str, kind| ValueError::OtherKind { field: field.to_owned(), kind };
+    let wrong_kind = |field: &str, kind| ValueError::OtherKind { field: field.to_owned(), kind };
     if kind != "bind" && propagation.is_some() {
-        return Err(other("bind-propagation", "bind"));
+        return Err(wrong_kind("bind-propagation", "bind"));
     }
-    if kind != "volume" && typed.has_volume_options {
-        return Err(other("volume-...", "volume"));
+    if kind != "volume" && parsed.has_volume_options {
+        return Err(wrong_kind("volume-...", "volume"));
     }
-    if kind != "tmpfs" && typed.tmpfs.is_some() {
-        return Err(other("tmpfs-...", "tmpfs"));
+    if kind != "tmpfs" && parsed.tmpfs.is_some() {
+        return Err(wrong_kind("tmpfs-...", "tmpfs"));
     }
     let source = match kind.as_str() {
         "bind" if source.is_empty() => return Err(ValueError::PathMissing),
         "bind" => Source::Bind { path: source, propagation: propagation.unwrap_or_default() },
         "volume" => {
-            (volume.name, volume.labels) = (source, Labels::parse(typed.volume_labels)?);
+            (volume.name, volume.labels) = (source, Labels::parse(parsed.volume_labels)?);
             Source::Volume(volume)
         }
-        "tmpfs" if !source.is_empty() => return Err(other("source", "bind or volume")),
+        "tmpfs" if !source.is_empty() => return Err(wrong_kind("source", "bind or volume")),
         "tmpfs" => {
-            let (bytes, mode) = typed.tmpfs.unwrap_or_default();
+            let (bytes, mode) = parsed.tmpfs.unwrap_or_default();
             Source::Tmpfs { bytes, mode }
         }
         _ => return Err(ValueError::Value { key: "type".to_owned(), value: kind }),
@@ -146,48 +146,48 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     Ok(Mount { target, is_read_only, source })
 }
 
-fn read_field(typed: &mut MountFields, field: &str) -> Result<(), ValueError> {
+fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
     let (key, value) = match field.split_once('=') {
         Some((key, value)) => (key.to_lowercase(), Some(value)),
         None => (field.to_lowercase(), None),
     };
     match key.as_str() {
         "readonly" | "ro" => {
-            typed.is_read_only = parse_bool(&key, value)?;
+            parsed.is_read_only = parse_bool(&key, value)?;
             return Ok(());
         }
         "volume-nocopy" => {
-            (typed.volume.skips_copy, typed.has_volume_options) = (parse_bool(&key, value)?, true);
+            (parsed.volume.skips_copy, parsed.has_volume_options) = (parse_bool(&key, value)?, true);
             return Ok(());
         }
         _ => {}
     }
     let value = value.ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
-    let wrong = || ValueError::Value { key: key.clone(), value: value.to_owned() };
-    let tmpfs = typed.tmpfs.unwrap_or_default();
+    let invalid_value = || ValueError::Value { key: key.clone(), value: value.to_owned() };
+    let tmpfs = parsed.tmpfs.unwrap_or_default();
     match key.as_str() {
-        "type" => typed.kind = Some(value.to_lowercase()),
-        "source" | "src" => value.clone_into(&mut typed.source),
-        "target" | "dst" | "destination" => value.clone_into(&mut typed.target),
-        "bind-propagation" => typed.propagation = Some(value.to_owned()),
-        "tmpfs-size" => typed.tmpfs = Some((parse_bytes(value).map_err(|_| wrong())?, tmpfs.1)),
+        "type" => parsed.kind = Some(value.to_lowercase()),
+        "source" | "src" => value.clone_into(&mut parsed.source),
+        "target" | "dst" | "destination" => value.clone_into(&mut parsed.target),
+        "bind-propagation" => parsed.propagation = Some(value.to_owned()),
+        "tmpfs-size" => parsed.tmpfs = Some((parse_bytes(value).map_err(|_| invalid_value())?, tmpfs.1)),
         "tmpfs-mode" => {
             let mode = u32::from_str_radix(value, 8).ok().or_else(|| parse_mode(value).ok());
-            typed.tmpfs = Some((tmpfs.0, mode.ok_or_else(wrong)?));
+            parsed.tmpfs = Some((tmpfs.0, mode.ok_or_else(invalid_value)?));
         }
-        "volume-driver" => value.clone_into(&mut typed.volume.driver),
+        "volume-driver" => value.clone_into(&mut parsed.volume.driver),
         "volume-label" | "volume-opt" => {
-            let (name, set) = parse_label(value).map_err(|_| wrong())?;
-            let MountFields { volume, volume_labels, .. } = typed;
+            let (name, setting) = parse_label(value).map_err(|_| invalid_value())?;
+            let MountFields { volume, volume_labels, .. } = parsed;
             let pairs = if key == "volume-opt" { &mut volume.options } else { volume_labels };
-            pairs.insert(name, set);
+            pairs.insert(name, setting);
         }
         _ => {
             let field = field.to_owned();
             return Err(ValueError::UnknownField { key, field });
         }
     }
-    typed.has_volume_options |= key.starts_with("volume-");
+    parsed.has_volume_options |= key.starts_with("volume-");
     Ok(())
 }
 
@@ -255,7 +255,7 @@ mod tests {
             propagation: propagation.to_owned(),
         };
         let volume = |name: &str| Volume { name: name.to_owned(), ..Volume::default() };
-        let of_nfs = Volume {
+        let nfs_volume = Volume {
             skips_copy: true,
             driver: "local".to_owned(),
             options: [("type".to_owned(), "nfs".to_owned())].into(),
@@ -263,7 +263,7 @@ mod tests {
         };
         let options = [("type", "nfs"), ("o", "addr=10.0.0.1,rw")];
         let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        let of_address = Volume { options, ..volume("n") };
+        let volume_with_address = Volume { options, ..volume("n") };
         for (text, expected) in [
             ("type=bind,source=/a,target=/b", mount("/b", false, bind(""))),
             (
@@ -277,11 +277,11 @@ mod tests {
             ("target=/b", mount("/b", false, Source::Volume(volume("")))),
             (
                 "source=n,target=/b,volume-opt=type=nfs,\"volume-opt=o=addr=10.0.0.1,rw\"",
-                mount("/b", false, Source::Volume(of_address)),
+                mount("/b", false, Source::Volume(volume_with_address)),
             ),
             (
                 "source=data,target=/b,volume-nocopy,volume-driver=local,volume-opt=type=nfs",
-                mount("/b", false, Source::Volume(of_nfs)),
+                mount("/b", false, Source::Volume(nfs_volume)),
             ),
             (
                 "type=tmpfs,target=/t,tmpfs-size=1m,tmpfs-mode=1777",

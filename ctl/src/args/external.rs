@@ -61,26 +61,26 @@ mod tests {
 
     #[test]
     fn external_ca_parses_like_docker() {
-        let named = |url: &str, certificate: Option<&str>| {
+        let external_ca = |url: &str, certificate: Option<&str>| {
             Ok(ExternalCa {
                 url: Some(url.to_owned()),
                 certificate: certificate.map(PathBuf::from),
             })
         };
-        let own = |text: &str| text.to_owned();
+        let to_string = |text: &str| text.to_owned();
         for (text, expected) in [
-            ("protocol=cfssl,url=https://ca/", named("https://ca/", None)),
+            ("protocol=cfssl,url=https://ca/", external_ca("https://ca/", None)),
             (
                 "URL=https://ca/?a=b,Protocol=CFSSL,cacert=r.pem",
-                named("https://ca/?a=b", Some("r.pem")),
+                external_ca("https://ca/?a=b", Some("r.pem")),
             ),
             ("none", Ok(ExternalCa { url: None, certificate: None })),
-            ("", Err(ExternalCaError::Field(own("")))),
-            ("cfssl", Err(ExternalCaError::Field(own("cfssl")))),
-            ("protocol=acme,url=https://ca/", Err(ExternalCaError::Protocol(own("acme")))),
+            ("", Err(ExternalCaError::Field(to_string("")))),
+            ("cfssl", Err(ExternalCaError::Field(to_string("cfssl")))),
+            ("protocol=acme,url=https://ca/", Err(ExternalCaError::Protocol(to_string("acme")))),
             ("url=https://ca/", Err(ExternalCaError::NoProtocol)),
             ("protocol=cfssl", Err(ExternalCaError::NoUrl)),
-            ("protocol=cfssl,url=https://ca/,label=a", Err(ExternalCaError::Unknown(own("label")))),
+            ("protocol=cfssl,url=https://ca/,label=a", Err(ExternalCaError::Unknown(to_string("label")))),
         ] {
             assert_eq!(parse_external(text), expected, "{text:?}");
         }

@@ -28,7 +28,7 @@ pub(super) fn parse(text: &str) -> Result<Moment, ParseArgError> {
     if let Ok(ns) = duration::parse(text) {
         return i64::try_from(ns).map(Moment::Ago).map_err(|_| ParseArgError::Moment);
     }
-    let ns = Timestamp::parse(text).and_then(|at| i64::try_from(at.nanos()).ok());
+    let ns = Timestamp::parse(text).and_then(|timestamp| i64::try_from(timestamp.nanos()).ok());
     ns.map(Moment::At).ok_or(ParseArgError::Moment)
 }
 

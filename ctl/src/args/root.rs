@@ -53,7 +53,7 @@ pub(crate) struct RootArgs {
 impl RootArgs {
     /// Returns the first flag that requires `--rotate` but was passed without it.
     pub(crate) fn needs_rotate(&self) -> Option<&'static str> {
-        let given = [
+        let flags = [
             ("ca-cert", self.ca_cert.is_some()),
             ("ca-key", self.ca_key.is_some()),
             ("cert-expiry", self.cert_expiry.is_some()),
@@ -61,7 +61,7 @@ impl RootArgs {
             ("wait-for-all", self.wait_for_all),
             ("compromised", self.compromised),
         ];
-        let flag = given.into_iter().find(|(_, is_given)| *is_given);
+        let flag = flags.into_iter().find(|(_, is_set)| *is_set);
         flag.map(|(flag, _)| flag).filter(|_| !self.rotate)
     }
 }

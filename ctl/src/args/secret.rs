@@ -307,17 +307,17 @@ fn parse_length(text: &str) -> Result<usize, ParseArgError> {
 
 /// Adds the default length to each `--generate` that is not followed by a number. Otherwise clap
 /// would parse the secret's name as the length.
-pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
+pub(super) fn with_default_length(args: &[OsString]) -> Vec<OsString> {
     let is_number = |word: &OsString| word.as_encoded_bytes().iter().all(u8::is_ascii_digit);
-    let flags = typed.iter().take_while(|word| *word != "--").count();
-    let word = |(at, word): (usize, &OsString)| {
-        if at < flags && word == "--generate" && !typed.get(at + 1).is_some_and(is_number) {
+    let flags_end = args.iter().take_while(|word| *word != "--").count();
+    let add_default = |(index, add_default): (usize, &OsString)| {
+        if index < flags_end && add_default == "--generate" && !args.get(index + 1).is_some_and(is_number) {
             format!("--generate={LENGTH_DEFAULT}").into()
         } else {
-            word.clone()
+            add_default.clone()
         }
     };
-    typed.iter().enumerate().map(word).collect()
+    args.iter().enumerate().map(add_default).collect()
 }
 
 /// Replacements that turn the secret help into the config help.
@@ -363,39 +363,39 @@ const USAGES: &[(&str, &str)] = &[
 
 /// Rewrites the `coffer secret` help for `coffer config`. The arguments are otherwise identical.
 pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
-    config.mut_subcommands(|mut verb| {
-        if let Some(about) = verb.get_about().map(reworded) {
-            verb = verb.about(about);
+    config.mut_subcommands(|mut subcommand| {
+        if let Some(about) = subcommand.get_about().map(reworded) {
+            subcommand = subcommand.about(about);
         }
-        if let Some(examples) = verb.get_after_help().map(reworded) {
-            verb = verb.after_help(examples);
+        if let Some(examples) = subcommand.get_after_help().map(reworded) {
+            subcommand = subcommand.after_help(examples);
         }
-        if let Some((_, usage)) = USAGES.iter().find(|(name, _)| *name == verb.get_name()) {
-            verb = verb.override_usage(*usage);
+        if let Some((_, usage)) = USAGES.iter().find(|(name, _)| *name == subcommand.get_name()) {
+            subcommand = subcommand.override_usage(*usage);
         }
-        verb.mut_args(|mut typed| {
-            if let Some(help) = typed.get_help().map(reworded) {
-                typed = typed.help(help);
+        subcommand.mut_args(|mut arg| {
+            if let Some(help) = arg.get_help().map(reworded) {
+                arg = arg.help(help);
             }
-            if ["generate", "deleted", "purge"].contains(&typed.get_id().as_str())
-                || expiry::FLAGS.contains(&typed.get_id().as_str())
+            if ["generate", "deleted", "purge"].contains(&arg.get_id().as_str())
+                || expiry::FLAGS.contains(&arg.get_id().as_str())
             {
-                typed = typed.hide(true);
+                arg = arg.hide(true);
             }
-            if typed.get_help_heading() == Some(schedule::HEADING) {
-                typed = typed.hide(true);
+            if arg.get_help_heading() == Some(schedule::HEADING) {
+                arg = arg.hide(true);
             }
-            let names = typed.get_value_names().and_then(|names| names.first());
-            let named = |(secret, _): &&(&str, &str)| names.is_some_and(|name| name == secret);
-            match VALUE_NAMES.iter().find(named) {
-                Some((_, config)) => typed.value_name(*config),
-                None => typed,
+            let names = arg.get_value_names().and_then(|names| names.first());
+            let has_value_name = |(secret, _): &&(&str, &str)| names.is_some_and(|name| name == secret);
+            match VALUE_NAMES.iter().find(has_value_name) {
+                Some((_, config)) => arg.value_name(*config),
+                None => arg,
             }
         })
     })
 }
 
 fn reworded(text: impl ToString) -> String {
-    let words = REPLACEMENTS.iter();
-    words.fold(text.to_string(), |text, (secrets, configs)| text.replace(secrets, configs))
+    let replacements = REPLACEMENTS.iter();
+    replacements.fold(text.to_string(), |text, (secrets, configs)| text.replace(secrets, configs))
 }

@@ -167,9 +167,9 @@ pub(crate) struct CreateServiceArgs {
 impl CreateServiceArgs {
     /// Sets `is_command` by looking for `--` in the raw arguments, because clap consumes the
     /// separator without reporting it.
-    pub(super) fn detect_command_separator(&mut self, typed: &[OsString]) {
-        let before = typed.len().checked_sub(self.words.len() + 1);
-        self.is_command = before.and_then(|at| typed.get(at)).is_some_and(|word| word == "--");
+    pub(super) fn detect_command_separator(&mut self, args: &[OsString]) {
+        let separator_index = args.len().checked_sub(self.words.len() + 1);
+        self.is_command = separator_index.and_then(|index| args.get(index)).is_some_and(|word| word == "--");
     }
 }
 

@@ -139,23 +139,23 @@ pub(crate) struct HealthArgs {
     pub(crate) no_healthcheck: bool,
 }
 
-/// Overwrites `place` if the flag was passed.
-pub(super) fn put<T>(place: &mut T, typed: Option<T>) {
-    if let Some(typed) = typed {
-        *place = typed;
+/// Overwrites `field` if the flag was passed.
+pub(super) fn put<T>(field: &mut T, flag: Option<T>) {
+    if let Some(flag) = flag {
+        *field = flag;
     }
 }
 
-/// Like `put`, but parses the value first. An empty string resets `place` to `nothing`.
+/// Like `put`, but parses the value first. An empty string resets `field` to `default`.
 fn put_parsed<T, E>(
-    place: &mut T,
-    typed: Option<String>,
+    field: &mut T,
+    flag: Option<String>,
     parse: impl FnOnce(&str) -> Result<T, E>,
-    nothing: T,
+    default: T,
 ) -> Result<(), E> {
-    *place = match typed.as_deref() {
+    *field = match flag.as_deref() {
         None => return Ok(()),
-        Some("") => nothing,
+        Some("") => default,
         Some(text) => parse(text)?,
     };
     Ok(())
@@ -184,8 +184,8 @@ impl SettingArgs {
         put(&mut spec.rollback.order, self.rollback_order);
         let task = Arc::make_mut(&mut spec.task);
         put_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
-        let hostname = |text: &str| Hostname::parse(text).map(Some);
-        put_parsed(&mut task.hostname, self.hostname, hostname, None)?;
+        let parse_hostname = |text: &str| Hostname::parse(text).map(Some);
+        put_parsed(&mut task.hostname, self.hostname, parse_hostname, None)?;
         put_parsed(&mut task.stop.signal, self.stop_signal, Signal::parse, Signal::TERM)?;
         put(&mut task.stop.grace_ns, self.stop_grace_period);
         if let Some(user) = self.user {
@@ -214,17 +214,17 @@ impl HealthArgs {
             image.options.has_no_health_check |= self.no_healthcheck;
             image.options.has_no_health_check &= self.health_cmd.is_none();
         }
-        let none = Health::of(Vec::new());
-        let mut changed = task.health.clone().unwrap_or_else(|| none.clone());
+        let no_check = Health::of(Vec::new());
+        let mut health = task.health.clone().unwrap_or_else(|| no_check.clone());
         // Run the command through a shell, as Docker does.
         let test = self.health_cmd.map(|line| vec!["/bin/sh".to_owned(), "-c".to_owned(), line]);
-        put(&mut changed.test, test);
-        put(&mut changed.interval_ns, self.health_interval);
-        put(&mut changed.timeout_ns, self.health_timeout);
-        put(&mut changed.retries, self.health_retries);
-        put(&mut changed.start_period_ns, self.health_start_period);
-        put(&mut changed.start_interval_ns, self.health_start_interval);
-        task.health = Some(changed).filter(|changed| *changed != none);
+        put(&mut health.test, test);
+        put(&mut health.interval_ns, self.health_interval);
+        put(&mut health.timeout_ns, self.health_timeout);
+        put(&mut health.retries, self.health_retries);
+        put(&mut health.start_period_ns, self.health_start_period);
+        put(&mut health.start_interval_ns, self.health_start_interval);
+        task.health = Some(health).filter(|health| *health != no_check);
     }
 }
 
@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn documented_defaults_match_default_spec() {
         let command = SettingArgs::augment_args(clap::Command::new("settings"));
-        let plain = || ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
-        let mut tried = 0;
+        let default_spec = || ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
+        let mut count = 0;
         for flag in command.get_arguments() {
             let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
             let Some((_, default)) = help.split_once("[default: ") else { continue };
@@ -248,13 +248,13 @@ mod tests {
             if default.contains(' ') || default == "none" {
                 continue;
             }
-            let typed = format!("--{}={default}", flag.get_long().unwrap());
-            let matches = command.clone().try_get_matches_from(["settings", &typed]).unwrap();
-            let mut spec = plain();
+            let arg = format!("--{}={default}", flag.get_long().unwrap());
+            let matches = command.clone().try_get_matches_from(["settings", &arg]).unwrap();
+            let mut spec = default_spec();
             SettingArgs::from_arg_matches(&matches).unwrap().apply(&mut spec).unwrap();
-            assert_eq!(spec, plain(), "{typed}");
-            tried += 1;
+            assert_eq!(spec, default_spec(), "{arg}");
+            count += 1;
         }
-        assert!(tried > 20, "found only {tried} defaults");
+        assert!(count > 20, "found only {count} defaults");
     }
 }

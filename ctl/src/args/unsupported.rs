@@ -81,10 +81,10 @@ pub(super) fn add_cluster_flags(swarm: Command) -> Command {
         .mut_subcommand("update", |update| with_refusals(update, TUNING_FLAGS))
 }
 
-fn with_refusals(command: Command, refused: UnsupportedFlags) -> Command {
-    let flags = refused
+fn with_refusals(command: Command, unsupported: UnsupportedFlags) -> Command {
+    let flags = unsupported
         .iter()
-        .flat_map(|(flags, instead)| flags.iter().map(|flag| UnsupportedFlag { flag, instead }));
+        .flat_map(|(flags, instead)| flags.iter().map(|flag| UnsupportedFlag { flag, instead: instead }));
     flags.fold(command, |command, refusal| {
         let arg = Arg::new(refusal.flag).long(refusal.flag).hide(true).action(ArgAction::Append);
         command.arg(arg.num_args(0..=1).default_missing_value("").value_parser(refusal))

@@ -12,14 +12,14 @@ pub(super) fn word<T: Word + Send + Sync>() -> impl TypedValueParser<Value = T> 
 pub(super) fn word_with_help<T: Word + Send + Sync>(
     help: &'static [&'static str],
 ) -> impl TypedValueParser<Value = T> {
-    let value = |(at, (_, word)): (usize, &'static (T, &'static str))| {
+    let to_value = |(index, (_, word)): (usize, &'static (T, &'static str))| {
         let value = PossibleValue::new(*word);
-        match help.get(at) {
+        match help.get(index) {
             Some(help) => value.help(*help),
             None => value,
         }
     };
-    let values: Vec<_> = T::ALL.iter().enumerate().map(value).collect();
+    let values: Vec<_> = T::ALL.iter().enumerate().map(to_value).collect();
     PossibleValuesParser::new(values)
         .map(|text| T::parse_word(&text).expect("clap only accepts the listed values"))
 }

@@ -13,14 +13,14 @@ pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
     let mut word = None::<String>;
     let mut quote = None;
     let mut rest = text.chars();
-    while let Some(next) = rest.next() {
-        match (next, quote) {
-            (_, Some(open)) if next == open => quote = None,
+    while let Some(c) = rest.next() {
+        match (c, quote) {
+            (_, Some(opening)) if c == opening => quote = None,
             ('\\', None | Some('"')) => {
                 word.get_or_insert_default().push(rest.next().ok_or(ParseArgError::Words)?);
             }
             ('"' | '\'', None) => {
-                quote = Some(next);
+                quote = Some(c);
                 word.get_or_insert_default();
             }
             (space, None) if space.is_whitespace() => words.extend(word.take()),

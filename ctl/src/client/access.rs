@@ -55,18 +55,18 @@ impl Client {
         let verb = verb.to_string();
         let kind = kind.to_string();
         let name = name.to_owned();
-        let answer = self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
-        Ok((answer.holders, answer.is_truncated))
+        let response = self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
+        Ok((response.holders, response.is_truncated))
     }
 
     /// Lists all identities and groups that the caller can see.
     pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
-        let page = async |after| {
+        let fetch_page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
             let page = self.request(self.access().list(request)).await?;
             Ok((page.subjects, page.next))
         };
-        all_pages("identities", page).await
+        all_pages("identities", fetch_page).await
     }
 
     /// Creates a binding. A dry run performs the same checks but changes nothing.
@@ -93,8 +93,8 @@ impl Client {
     ) -> Result<(String, i64), CallError> {
         let Binding { role, names, until, .. } = binding.unwrap_or_default();
         let request = v1::InviteRequest { name: name.to_string(), role, names, until, addr };
-        let answer = self.request(self.access().invite(request)).await?;
-        Ok((non_empty(answer.line, "the login line")?, answer.invited_until))
+        let response = self.request(self.access().invite(request)).await?;
+        Ok((non_empty(response.line, "the login line")?, response.invited_until))
     }
 
     pub(crate) async fn update_identity(&self, change: IdentityChange) -> Result<(), CallError> {
@@ -107,7 +107,7 @@ impl Client {
         add: &[SubjectName],
         remove: &[SubjectName],
     ) -> Result<(), CallError> {
-        let [add, remove] = [add, remove].map(|all| all.iter().map(ToString::to_string).collect());
+        let [add, remove] = [add, remove].map(|members| members.iter().map(ToString::to_string).collect());
         let request = v1::UpdateGroupRequest { name: name.to_string(), add, remove };
         self.request(self.access().update_group(request)).await.map(drop)
     }

@@ -20,13 +20,13 @@ impl Client {
     }
 
     pub(crate) async fn acme_keys(&self) -> Result<Vec<v1::AcmeKey>, CallError> {
-        let page = async |after| {
+        let fetch_page = async |after| {
             let request = v1::ListAcmeKeysRequest { after };
             let keys = self.request(self.acme_client().list(request)).await?.keys;
             let next = keys.last().map(|key| key.id.clone()).unwrap_or_default();
             Ok((keys, next))
         };
-        all_pages("ACME keys", page).await
+        all_pages("ACME keys", fetch_page).await
     }
 
     pub(crate) async fn remove_acme_key(&self, id: &str) -> Result<(), CallError> {

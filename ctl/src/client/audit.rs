@@ -20,7 +20,7 @@ impl Client {
         let follow = query.follow;
         let stream = self.request_within(VERIFY_DEADLINE, audit.query(query)).await?;
         // Use a long timeout, because a search may scan the whole log before it finds a match.
-        Ok(ResponseStream::new(&self.host, stream, follow, |one| Ok(one.answer))
+        Ok(ResponseStream::new(&self.host, stream, follow, |message| Ok(message.answer))
             .with_min_timeout(VERIFY_DEADLINE))
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct BackupBytes(ResponseStream<v1::SaveBackupResponse, v1::SaveBac
 impl BackupBytes {
     /// Returns the next chunk, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, CallError> {
-        Ok(self.0.next().await?.map(|piece| piece.data))
+        Ok(self.0.next().await?.map(|chunk| chunk.data))
     }
 }
 
@@ -76,8 +76,8 @@ impl Iterator for FileChunks {
             return Some(Wiped(first));
         }
         let mut data = Vec::new();
-        let most = u64::try_from(BACKUP_PIECE_BYTES).unwrap_or(u64::MAX);
-        match self.file.by_ref().take(most).read_to_end(&mut data) {
+        let max_bytes = u64::try_from(BACKUP_PIECE_BYTES).unwrap_or(u64::MAX);
+        match self.file.by_ref().take(max_bytes).read_to_end(&mut data) {
             Ok(0) => None,
             Ok(_) => Some(Wiped(v1::BackupPiece { data, ..v1::BackupPiece::default() })),
             Err(error) => {
@@ -119,18 +119,18 @@ impl Client {
         let passphrase = std::mem::take(&mut *passphrase);
         let request = Wiped(v1::SaveBackupRequest { recipients, passphrase, stale });
         let path = PathAndQuery::from_static("/coffer.v1.Backup/Save");
-        let mut caller = tonic::client::Grpc::new(self.channel.clone());
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         let call = client::server_streaming::<v1::SaveBackupResponse>(
-            &mut caller,
+            &mut grpc,
             path,
             Request::new(request),
         );
-        let mut answers = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
-        let first = answers.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
+        let mut responses = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
+        let first = responses.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
         if has_passphrase {
-            answers = answers.with_min_timeout(KEY_DERIVATION_DEADLINE);
+            responses = responses.with_min_timeout(KEY_DERIVATION_DEADLINE);
         }
-        Ok((header(first.header)?, BackupBytes(answers)))
+        Ok((header(first.header)?, BackupBytes(responses)))
     }
 
     /// Has the daemon decrypt the start of a backup file, and returns the backup's header.
@@ -139,9 +139,9 @@ impl Client {
         key: BackupKey,
         file: impl Read + Send + Sync + 'static,
     ) -> Result<BackupHeader, SendError> {
-        let answer: v1::InspectBackupResponse =
+        let response: v1::InspectBackupResponse =
             self.send_file("Inspect", key, v1::BackupPiece::default(), Box::new(file)).await?;
-        Ok(header(answer.header)?)
+        Ok(header(response.header)?)
     }
 
     /// Verifies a whole backup. Returns its header and the number of values decrypted.
@@ -150,9 +150,9 @@ impl Client {
         key: BackupKey,
         file: File,
     ) -> Result<(BackupHeader, u64), SendError> {
-        let answer: v1::InspectBackupResponse =
+        let response: v1::InspectBackupResponse =
             self.send_file("Verify", key, v1::BackupPiece::default(), Box::new(file)).await?;
-        Ok((header(answer.header)?, answer.values))
+        Ok((header(response.header)?, response.values))
     }
 
     /// Restores a cluster onto this node.
@@ -163,12 +163,12 @@ impl Client {
         file: File,
     ) -> Result<RestoreResult, SendError> {
         let options = v1::BackupPiece { advertise_addr, ..Default::default() };
-        let answer: v1::RestoreBackupResponse =
+        let response: v1::RestoreBackupResponse =
             self.send_file("Restore", key, options, Box::new(file)).await?;
-        let v1::RestoreBackupResponse { header: found, node_id, recovery_epoch, pending_key } =
-            answer;
+        let v1::RestoreBackupResponse { header: wire_header, node_id, recovery_epoch, pending_key } =
+            response;
         let unlock_key = pending_key.map(super::pending_key).transpose()?;
-        Ok(RestoreResult { header: header(found)?, node_id, recovery_epoch, unlock_key })
+        Ok(RestoreResult { header: header(wire_header)?, node_id, recovery_epoch, unlock_key })
     }
 
     /// Restores individual secrets into the running cluster.
@@ -182,10 +182,10 @@ impl Client {
         self.send_file("RestoreSecrets", key, options, Box::new(file)).await
     }
 
-    /// Streams a backup file and its decryption key to the `Backup` method named `call`.
+    /// Streams a backup file and its decryption key to the `Backup` method named `method`.
     async fn send_file<R: prost::Message + Bounded + Default + 'static>(
         &self,
-        call: &str,
+        method: &str,
         mut key: BackupKey,
         options: v1::BackupPiece,
         file: Box<dyn Read + Send + Sync>,
@@ -195,16 +195,16 @@ impl Client {
             passphrase: std::mem::take(&mut *key.passphrase),
             ..options
         };
-        let failed = SharedReadError::default();
-        let pieces = FileChunks { first: Some(first), file, failed: Arc::clone(&failed) };
-        let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{call}"))
+        let read_error = SharedReadError::default();
+        let chunks = FileChunks { first: Some(first), file, failed: Arc::clone(&read_error) };
+        let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{method}"))
             .expect("the method path is valid");
-        let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        let answer =
-            client::client_streaming(&mut caller, path, Request::new(stream::iter(pieces)));
-        let answer = self.request_within(BACKUP_DEADLINE, answer).await;
-        let failed = failed.lock().unwrap_or_else(PoisonError::into_inner).take();
-        failed.map_or_else(|| Ok(answer?), |error| Err(SendError::Read(error)))
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+        let future =
+            client::client_streaming(&mut grpc, path, Request::new(stream::iter(chunks)));
+        let response = self.request_within(BACKUP_DEADLINE, future).await;
+        let read_error = read_error.lock().unwrap_or_else(PoisonError::into_inner).take();
+        read_error.map_or_else(|| Ok(response?), |error| Err(SendError::Read(error)))
     }
 }
 
@@ -218,6 +218,6 @@ pub(crate) enum SendError {
 }
 
 fn header(wire: Option<BackupHeader>) -> Result<BackupHeader, CallError> {
-    let found = wire.filter(|header| !header.cluster_id.is_empty());
-    found.ok_or_else(|| invalid_response("the backup's header is missing"))
+    let header = wire.filter(|header| !header.cluster_id.is_empty());
+    header.ok_or_else(|| invalid_response("the backup's header is missing"))
 }

@@ -22,8 +22,8 @@ impl Client {
         let request = v1::CertificateLogRequest { limit, before };
         // Use a long timeout, because the daemon reads older entries from the audit log.
         let mut client = self.certificates_client();
-        let answer = self.request_within(VERIFY_DEADLINE, client.log(request)).await?;
-        Ok(answer.certificates)
+        let response = self.request_within(VERIFY_DEADLINE, client.log(request)).await?;
+        Ok(response.certificates)
     }
 
     pub(crate) async fn verify_certificates(
@@ -36,7 +36,7 @@ impl Client {
 
     /// Returns the certificate revocation list as PEM.
     pub(crate) async fn crl(&self) -> Result<String, CallError> {
-        let answer = self.request(self.certificates_client().crl(v1::CrlRequest {})).await?;
-        non_empty(answer.list, "the CRL")
+        let response = self.request(self.certificates_client().crl(v1::CrlRequest {})).await?;
+        non_empty(response.list, "the CRL")
     }
 }

@@ -29,8 +29,8 @@ impl ConsoleEnvironment {
     /// Reloads the context, which a login may have changed. Each attempt starts with a different
     /// manager, because one that is frozen or has no majority still accepts connections.
     fn next_host(&self) -> Host {
-        let Some(first) = self.host.context() else { return self.host.clone() };
-        let Ok(mut context) = Context::load(&first.name) else { return self.host.clone() };
+        let Some(initial) = self.host.context() else { return self.host.clone() };
+        let Ok(mut context) = Context::load(&initial.name) else { return self.host.clone() };
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed);
         let start = attempt.checked_rem(context.addrs.len()).unwrap_or(0);
         context.addrs.rotate_left(start);
@@ -43,9 +43,9 @@ impl ConsoleEnvironment {
 
     async fn reuse_or_dial(
         self,
-        open: Option<Box<dyn Stream>>,
+        existing: Option<Box<dyn Stream>>,
     ) -> Result<TokioIo<Box<dyn Stream>>, Status> {
-        match open {
+        match existing {
             Some(stream) => Ok(TokioIo::new(stream)),
             None => self.dial().await.map(TokioIo::new),
         }

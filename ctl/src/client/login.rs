@@ -41,11 +41,11 @@ impl LoginClient<'_> {
         let ManagerResponse { answer: client, addr, root } =
             self.connect(&self.context.addrs).await?;
         let request = v1::ChallengeRequest { provider };
-        let answer = client
+        let response = client
             .request(async { client.access().challenge(request).await.map_err(refusal) })
             .await?;
-        non_empty(answer.cluster_id.clone(), "the cluster's ID")?;
-        Ok(ManagerResponse { answer, addr, root })
+        non_empty(response.cluster_id.clone(), "the cluster's ID")?;
+        Ok(ManagerResponse { answer: response, addr, root })
     }
 
     /// Registers the session key with a manager. If the login answers a challenge, `challenger` is
@@ -58,16 +58,16 @@ impl LoginClient<'_> {
     ) -> Result<ManagerResponse<LoginResponse>, CallError> {
         let addrs = challenger.map_or_else(|| self.context.addrs.clone(), |addr| vec![addr]);
         let ManagerResponse { answer: client, addr, root } = self.connect(&addrs).await?;
-        let answer =
+        let response =
             client.request(async { client.access().login(request).await.map_err(refusal) }).await?;
-        Ok(ManagerResponse { answer, addr, root })
+        Ok(ManagerResponse { answer: response, addr, root })
     }
 
     async fn connect(&self, addrs: &[String]) -> Result<ManagerResponse<Client>, CallError> {
         let host = Host::of(self.context.clone());
-        let reached = Box::pin(remote::connect(addrs, self.root, self.session)).await;
+        let connection = Box::pin(remote::connect(addrs, self.root, self.session)).await;
         let remote::ManagerConnection { stream, addr, root } =
-            reached.map_err(|unreached| unreachable_managers(&host, unreached))?;
+            connection.map_err(|error| unreachable_managers(&host, error))?;
         Ok(ManagerResponse {
             answer: Client::from_stream(&host, Box::new(stream)).await?,
             addr,

@@ -37,8 +37,8 @@ impl Client {
     pub(crate) async fn preview_force_new_cluster(&self) -> Result<RecoverableState, CallError> {
         let request = v1::InitRequest { dry_run: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
-        let answer = self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?;
-        Ok(answer.recoverable.unwrap_or_default())
+        let response = self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?;
+        Ok(response.recoverable.unwrap_or_default())
     }
 
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {
@@ -55,10 +55,10 @@ impl Client {
     /// they still count it as a member.
     pub(crate) async fn leave(&self, force: bool) -> Result<bool, CallError> {
         let mut swarm = self.swarm();
-        let left = self
+        let response = self
             .request_within(ROLE_CHANGE_DEADLINE, swarm.leave(v1::LeaveRequest { force }))
             .await?;
-        Ok(left.is_still_listed)
+        Ok(response.is_still_listed)
     }
 
     pub(crate) async fn rotate_token(
@@ -75,8 +75,8 @@ impl Client {
 
     pub(crate) async fn inspect_node(&self, reference: &str) -> Result<Node, CallError> {
         let request = v1::InspectNodeRequest { reference: reference.to_owned() };
-        let answer = self.request(self.nodes_client().inspect(request)).await?;
-        answer
+        let response = self.request(self.nodes_client().inspect(request)).await?;
+        response
             .node
             .filter(|node| !node.id.is_empty())
             .ok_or_else(|| super::invalid_response("the node is missing"))
@@ -107,12 +107,12 @@ impl Client {
     }
 
     /// Confirms a node's hostname and engine labels, with the values that the operator saw in
-    /// `seen`.
-    pub(crate) async fn confirm_node(&self, seen: &Node) -> Result<(), CallError> {
+    /// `node`.
+    pub(crate) async fn confirm_node(&self, node: &Node) -> Result<(), CallError> {
         let request = v1::ConfirmNodeRequest {
-            reference: seen.id.clone(),
-            hostname: seen.hostname.clone(),
-            engine_labels: seen.engine_labels.clone(),
+            reference: node.id.clone(),
+            hostname: node.hostname.clone(),
+            engine_labels: node.engine_labels.clone(),
         };
         self.request(self.nodes_client().confirm(request)).await?;
         Ok(())
@@ -139,10 +139,10 @@ impl Client {
     ) -> Result<ReenrollNodeResponse, CallError> {
         let reference = self.resolve_self(reference).await?;
         let request = v1::ReenrollNodeRequest { reference, ttl_secs };
-        let answer = self.request(self.nodes_client().reenroll(request)).await?;
-        require(&answer.node_id, "the node's ID")?;
-        require(&answer.advertise_addr, "the manager's address")?;
-        Ok(answer)
+        let response = self.request(self.nodes_client().reenroll(request)).await?;
+        require(&response.node_id, "the node's ID")?;
+        require(&response.advertise_addr, "the manager's address")?;
+        Ok(response)
     }
 
     /// Returns the cluster's status as seen by this daemon.

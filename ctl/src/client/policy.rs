@@ -23,21 +23,21 @@ impl Client {
         let role = role.to_string();
         let names = names.to_string();
         let request = v1::CreateAccessRequest { role, names, duration_secs, reason };
-        let answer =
+        let response =
             self.request(RequestsClient::new(self.channel.clone()).create(request)).await?;
-        let made = answer.request.ok_or_else(|| invalid_response("the request is missing"))?;
-        Ok((made, answer.approvers))
+        let created = response.request.ok_or_else(|| invalid_response("the request is missing"))?;
+        Ok((created, response.approvers))
     }
 
     /// Lists all role requests that the caller can see.
     pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
-        let page = async |after| {
+        let fetch_page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
             let page =
                 self.request(RequestsClient::new(self.channel.clone()).list(request)).await?;
             Ok((page.requests, page.next))
         };
-        all_pages("requests", page).await
+        all_pages("requests", fetch_page).await
     }
 
     pub(crate) async fn close_request(

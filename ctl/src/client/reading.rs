@@ -20,50 +20,50 @@ pub(crate) struct ReadSecret {
 }
 
 impl Client {
-    /// Reads secrets from the start of `wanted`, where each entry is `NAME` or `NAME@VERSION`.
+    /// Reads secrets from the start of `references`, where each entry is `NAME` or `NAME@VERSION`.
     /// Returns as many values as fit in one response, and always at least one.
-    pub(crate) async fn read_batch(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
-        let one = |typed: &String| {
-            let (reference, version) = grant::split_version(typed).unwrap_or((typed, ""));
+    pub(crate) async fn read_batch(&self, references: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+        let to_request = |text: &String| {
+            let (reference, version) = grant::split_version(text).unwrap_or((text, ""));
             v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
         };
-        let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
-        let asked = values.len();
+        let values: Vec<_> = references.iter().take(READ_BATCH_MAX).map(to_request).collect();
+        let requested = values.len();
         let mut secrets = SecretsClient::new(self.channel.clone());
-        let answer = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
-        let wiped = |wire: v1::PlainValue| {
+        let response = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
+        let into_wiped = |wire: v1::PlainValue| {
             (wire.name, wire.version_index, wire.is_object, Plaintext::received(wire.value))
         };
-        let all: Vec<_> = answer.values.into_iter().map(wiped).collect();
-        if !(1..=asked).contains(&all.len()) {
-            return Err(invalid_response(format!("got {} values for {asked} secrets", all.len())));
+        let received: Vec<_> = response.values.into_iter().map(into_wiped).collect();
+        if !(1..=requested).contains(&received.len()) {
+            return Err(invalid_response(format!("got {} values for {requested} secrets", received.len())));
         }
-        let checked = all.into_iter().map(|(name, version_index, is_object, value)| {
+        let secrets = received.into_iter().map(|(name, version_index, is_object, value)| {
             let name =
                 SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
             Ok(ReadSecret { name, version_index, value, is_object })
         });
-        checked.collect()
+        secrets.collect()
     }
 
-    /// Reads all of `wanted`, in as many calls as necessary.
-    pub(crate) async fn read_all(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+    /// Reads all of `references`, in as many calls as necessary.
+    pub(crate) async fn read_all(&self, references: &[String]) -> Result<Vec<ReadSecret>, CallError> {
         let mut values = Vec::new();
-        while let Some(rest) = wanted.get(values.len()..).filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = references.get(values.len()..).filter(|rest| !rest.is_empty()) {
             values.extend(self.read_batch(rest).await?);
         }
         Ok(values)
     }
 
     /// Reads one secret, given as `NAME` or `NAME@VERSION`.
-    pub(crate) async fn read_secret(&self, typed: &str) -> Result<ReadSecret, CallError> {
-        let mut read = self.read_batch(&[typed.to_owned()]).await;
-        if let Err(CallError::Refused { message, refusal: RejectionKind::NotFound }) = &mut read
-            && grant::split_version(typed)
+    pub(crate) async fn read_secret(&self, reference: &str) -> Result<ReadSecret, CallError> {
+        let mut result = self.read_batch(&[reference.to_owned()]).await;
+        if let Err(CallError::Refused { message, refusal: RejectionKind::NotFound }) = &mut result
+            && grant::split_version(reference)
                 .is_some_and(|(name, version)| name.contains('/') && version != "current")
         {
             message.push_str("; if the '@' is part of the path, append @current");
         }
-        Ok(read?.pop().expect("a response has at least one value"))
+        Ok(result?.pop().expect("a response has at least one value"))
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn connect(
     let mut advice = NETWORK_ADVICE;
     for addr in addrs {
         match connect_to(LoginLine { addr: addr.clone(), root, code: None }, session).await {
-            Ok(reached) => return Ok(reached),
+            Ok(connection) => return Ok(connection),
             Err(error) if is_other_root(&error) => {
                 reasons.push(format!(
                     "{addr}: its certificate was not issued by this cluster's API root"
@@ -79,14 +79,14 @@ pub(super) async fn connect(
 async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerConnection> {
     let addr = line.addr.clone();
     let provider = Arc::new(ring::default_provider());
-    let pinned =
+    let verifier =
         Arc::new(PinnedVerifier { line, algorithms: provider.signature_verification_algorithms });
     let key = PrivatePkcs8KeyDer::from(session.key.expose().to_vec());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::<PinnedVerifier>::clone(&pinned))
+        .with_custom_certificate_verifier(Arc::<PinnedVerifier>::clone(&verifier))
         .with_client_auth_cert(vec![session.certificate.clone().into()], key.into())
         .map_err(io::Error::other)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -98,17 +98,17 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
     let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid hostname");
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
     let stream = within(HANDSHAKE_TIMEOUT, handshake).await?;
-    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let root = pinned.root_among(shown).expect("the handshake verified the root");
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let root = verifier.root_among(certificates).expect("the handshake verified the root");
     Ok(ManagerConnection { stream, addr, root })
 }
 
 async fn within<T>(
     time_limit: Duration,
-    step: impl Future<Output = io::Result<T>>,
+    future: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    let late = || io::Error::other(format!("no response within {} seconds", time_limit.as_secs()));
-    timeout(time_limit, step).await.map_err(|_| late())?
+    let timed_out = || io::Error::other(format!("no response within {} seconds", time_limit.as_secs()));
+    timeout(time_limit, future).await.map_err(|_| timed_out())?
 }
 
 fn is_other_root(error: &io::Error) -> bool {
@@ -123,14 +123,14 @@ struct PinnedVerifier {
 }
 
 impl PinnedVerifier {
-    fn root_among(&self, shown: &[CertificateDer<'_>]) -> Option<String> {
-        self.line.root_among(shown.iter().map(AsRef::as_ref))
+    fn root_among(&self, certificates: &[CertificateDer<'_>]) -> Option<String> {
+        self.line.root_among(certificates.iter().map(AsRef::as_ref))
     }
 }
 
 impl fmt::Debug for PinnedVerifier {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("PinnedVerifier")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PinnedVerifier")
     }
 }
 
@@ -138,14 +138,14 @@ impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         // The root certificate is public, so any server can present it. Check that the root
         // actually signed the server's certificate.
-        let root = self.root_among(others);
+        let root = self.root_among(intermediates);
         let root = root.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
         let mut roots = RootCertStore::empty();
         roots.add(root.ok_or(CertificateError::UnknownIssuer)?)?;
@@ -168,9 +168,9 @@ impl ServerCertVerifier for PinnedVerifier {
         &self,
         message: &[u8],
         leaf: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, leaf, signed, &self.algorithms)
+        verify_tls13_signature(message, leaf, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -195,9 +195,9 @@ mod tests {
         let key = || SigningKey::parse(KeyDocument::generate(&random).unwrap().expose(), &random);
         let root_key = key().unwrap();
         let manager = key().unwrap().public_key();
-        let issuing = IssueParams { now_secs: NOW_SECS, serial: random::bytes() };
-        let leaf = issuing.server(&[], &manager, "c", &root_key).unwrap();
-        (issuing.api_root("c", &root_key).unwrap(), leaf.into())
+        let params = IssueParams { now_secs: NOW_SECS, serial: random::bytes() };
+        let leaf = params.server(&[], &manager, "c", &root_key).unwrap();
+        (params.api_root("c", &root_key).unwrap(), leaf.into())
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
         let (other_root, other_leaf) = cluster();
         let line = LoginLine { addr: String::new(), root: RootDigest::of(&root), code: None };
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        let pinned = PinnedVerifier { line, algorithms };
+        let verifier = PinnedVerifier { line, algorithms };
         let name = SERVER_NAME.try_into().unwrap();
         for (case, leaf, roots, secs, expected) in [
             ("same cluster", &leaf, &[&root][..], NOW_SECS, true),
@@ -224,7 +224,7 @@ mod tests {
             let roots = roots.iter().flat_map(|pem| pem_to_der(pem).unwrap());
             let roots: Vec<_> = roots.map(CertificateDer::from).collect();
             let now = UnixTime::since_unix_epoch(Duration::from_secs(secs));
-            let verified = pinned.verify_server_cert(leaf, &roots, &name, &[], now);
+            let verified = verifier.verify_server_cert(leaf, &roots, &name, &[], now);
             assert_eq!(verified.is_ok(), expected, "{case}");
         }
     }

@@ -38,20 +38,20 @@ impl Client {
     /// were unreachable.
     pub(crate) async fn rotate_root(
         &self,
-        wanted: RootRotationOptions,
+        options: RootRotationOptions,
     ) -> Result<Vec<String>, CallError> {
         let request = Wiped(v1::RotateRootRequest {
-            certificate: wanted.certificate,
-            key: wanted.key.map(|key| key.danger_into_bytes()).unwrap_or_default(),
-            lifetime_secs: wanted.lifetime_secs,
-            for_all: wanted.is_for_all,
-            compromised: wanted.is_compromised,
-            external: wanted.external,
+            certificate: options.certificate,
+            key: options.key.map(|key| key.danger_into_bytes()).unwrap_or_default(),
+            lifetime_secs: options.lifetime_secs,
+            for_all: options.is_for_all,
+            compromised: options.is_compromised,
+            external: options.external,
         });
         let path = PathAndQuery::from_static("/coffer.v1.Roots/Rotate");
-        let mut caller = tonic::client::Grpc::new(self.channel.clone());
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         let call =
-            client::unary::<v1::RotateRootResponse>(&mut caller, path, Request::new(request));
+            client::unary::<v1::RotateRootResponse>(&mut grpc, path, Request::new(request));
         Ok(self.request_within(crate::limits::ROLE_CHANGE_DEADLINE, call).await?.demoted)
     }
 

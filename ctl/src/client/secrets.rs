@@ -88,13 +88,13 @@ fn value(value: v1::Value) -> Result<v1::Value, CallError> {
 /// Merges holders that have the same version and service, adding up their counts.
 fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
     holders.sort_by(|a, b| (a.version, &a.service).cmp(&(b.version, &b.service)));
-    holders.dedup_by(|next, kept| {
-        let is_same = (next.version, &next.service) == (kept.version, &kept.service);
+    holders.dedup_by(|next, previous| {
+        let is_same = (next.version, &next.service) == (previous.version, &previous.service);
         if is_same {
-            kept.tasks = kept.tasks.saturating_add(next.tasks);
-            kept.containers = kept.containers.saturating_add(next.containers);
-            kept.units = kept.units.saturating_add(next.units);
-            kept.is_volume |= next.is_volume;
+            previous.tasks = previous.tasks.saturating_add(next.tasks);
+            previous.containers = previous.containers.saturating_add(next.containers);
+            previous.units = previous.units.saturating_add(next.units);
+            previous.is_volume |= next.is_volume;
         }
         is_same
     });
@@ -127,11 +127,11 @@ impl Client {
             values: values.into_iter().map(new_value).collect(),
             request_id: random::bytes::<16>().to_vec(),
         });
-        let answer: v1::CreateSecretsResponse = self.send(class, "Create", request).await?;
-        if answer.ids.len() == count && !answer.ids.iter().any(String::is_empty) {
-            Ok(answer.ids)
+        let response: v1::CreateSecretsResponse = self.send(class, "Create", request).await?;
+        if response.ids.len() == count && !response.ids.iter().any(String::is_empty) {
+            Ok(response.ids)
         } else {
-            Err(invalid_response(format!("got {} IDs for {count} objects", answer.ids.len())))
+            Err(invalid_response(format!("got {} IDs for {count} objects", response.ids.len())))
         }
     }
 
@@ -161,25 +161,25 @@ impl Client {
             label: rotation.label,
             request_id: random::bytes::<16>().to_vec(),
         });
-        let answer: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;
-        for name in answer.untested.iter().map(|name| out::printable(name)) {
+        let response: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;
+        for name in response.untested.iter().map(|name| out::printable(name)) {
             out::error_line(format_args!(
                 "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
             ));
         }
-        if rotation.expires.is_some() && answer.numbers.contains(&0) {
+        if rotation.expires.is_some() && response.numbers.contains(&0) {
             out::error_line(DATE_NOT_SET);
         }
-        if answer.replaces_dated && rotation.expires.is_none() {
+        if response.replaces_dated && rotation.expires.is_none() {
             let is_raw = rotation.content == Content::Raw;
             out::error_line(if is_raw { DATE_NOT_INHERITED } else { DATE_INHERITED });
         }
-        if answer.numbers.len() == count {
-            Ok(answer.numbers)
+        if response.numbers.len() == count {
+            Ok(response.numbers)
         } else {
             Err(invalid_response(format!(
                 "got {} versions for {count} objects",
-                answer.numbers.len()
+                response.numbers.len()
             )))
         }
     }
@@ -190,15 +190,15 @@ impl Client {
         class: Class,
         filters: Vec<(String, String)>,
     ) -> Result<Vec<v1::Value>, CallError> {
-        let pair = |(key, value)| v1::Filter { key, value };
-        let filters: Vec<_> = filters.into_iter().map(pair).collect();
-        let page = async |after| {
+        let to_filter = |(key, value)| v1::Filter { key, value };
+        let filters: Vec<_> = filters.into_iter().map(to_filter).collect();
+        let fetch_page = async |after| {
             let request =
                 v1::ListSecretsRequest { after, filters: filters.clone(), ..Default::default() };
             let page: v1::ListSecretsResponse = self.call(class, "List", request).await?;
             Ok((page.values, page.next))
         };
-        all_pages(&format!("{class}s"), page).await?.into_iter().map(value).collect()
+        all_pages(&format!("{class}s"), fetch_page).await?.into_iter().map(value).collect()
     }
 
     pub(crate) async fn inspect_secret(
@@ -207,9 +207,9 @@ impl Client {
         reference: &str,
     ) -> Result<v1::Value, CallError> {
         let request = v1::InspectSecretRequest { reference: reference.to_owned() };
-        let answer: v1::InspectSecretResponse = self.call(class, "Inspect", request).await?;
-        let missing = || invalid_response(format!("the {class} is missing"));
-        value(answer.value.ok_or_else(missing)?)
+        let response: v1::InspectSecretResponse = self.call(class, "Inspect", request).await?;
+        let missing_error = || invalid_response(format!("the {class} is missing"));
+        value(response.value.ok_or_else(missing_error)?)
     }
 
     pub(crate) async fn remove_secret(
@@ -229,8 +229,8 @@ impl Client {
         values: Vec<(String, String)>,
         canary: u32,
     ) -> Result<(), CallError> {
-        let one = |(reference, version)| v1::ActivateSecret { reference, version };
-        let values = values.into_iter().map(one).collect();
+        let to_activation = |(reference, version)| v1::ActivateSecret { reference, version };
+        let values = values.into_iter().map(to_activation).collect();
         self.change(class, "Activate", v1::ActivateSecretsRequest { values, canary }).await
     }
 
@@ -241,9 +241,9 @@ impl Client {
         references: &[String],
     ) -> Result<Vec<RollbackStep>, CallError> {
         let request = v1::RollbackSecretsRequest { references: references.to_vec() };
-        let answer: v1::RollbackSecretsResponse = self.call(class, "Rollback", request).await?;
-        if answer.steps.len() == references.len() {
-            Ok(answer.steps)
+        let response: v1::RollbackSecretsResponse = self.call(class, "Rollback", request).await?;
+        if response.steps.len() == references.len() {
+            Ok(response.steps)
         } else {
             Err(invalid_response("the rollback results are incomplete"))
         }
@@ -268,7 +268,7 @@ impl Client {
         change: MetadataChange,
     ) -> Result<(), CallError> {
         let (labels, expected) = match change.labels {
-            Some((labels, seen)) => (Some(v1::Labels { labels }), seen),
+            Some((labels, version_index)) => (Some(v1::Labels { labels }), version_index),
             None => (None, 0),
         };
         let request = v1::UpdateSecretRequest {
@@ -285,25 +285,25 @@ impl Client {
     pub(super) async fn change<M>(
         &self,
         class: Class,
-        call: &str,
+        method: &str,
         message: M,
     ) -> Result<(), CallError>
     where
         M: Message + 'static,
     {
-        let _: v1::ChangeResponse = self.call(class, call, message).await?;
+        let _: v1::ChangeResponse = self.call(class, method, message).await?;
         Ok(())
     }
 
     /// Sends a request that contains values, after checking its size.
-    async fn send<M, R>(&self, class: Class, call: &str, request: Wiped<M>) -> Result<R, CallError>
+    async fn send<M, R>(&self, class: Class, method: &str, request: Wiped<M>) -> Result<R, CallError>
     where
         M: Message + Wipe + 'static,
         R: Decode,
     {
         match request.0.encoded_len() {
             bytes if bytes > REQUEST_BYTES_MAX => Err(CallError::TooLarge { bytes }),
-            _ => self.call(class, call, request).await,
+            _ => self.call(class, method, request).await,
         }
     }
 
@@ -312,17 +312,17 @@ impl Client {
     pub(super) async fn call<M: Encode, R: Decode>(
         &self,
         class: Class,
-        call: &str,
+        method: &str,
         message: M,
     ) -> Result<R, CallError> {
         let service = match class {
             Class::Secret => "Secrets",
             Class::Config => "Configs",
         };
-        let path = PathAndQuery::try_from(format!("/coffer.v1.{service}/{call}"))
+        let path = PathAndQuery::try_from(format!("/coffer.v1.{service}/{method}"))
             .expect("the method path is valid");
-        let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        self.request(client::unary(&mut caller, path, Request::new(message))).await
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+        self.request(client::unary(&mut grpc, path, Request::new(message))).await
     }
 }
 

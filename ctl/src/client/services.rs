@@ -16,8 +16,8 @@ use crate::random;
 /// A stream of task log lines.
 pub(crate) type LogLines = ResponseStream<LogsChunk, LogsChunk>;
 
-fn service(answer: v1::Service) -> Result<Service, CallError> {
-    Service::try_from(answer).map_err(|error| invalid_response(error.to_string()))
+fn service(wire: v1::Service) -> Result<Service, CallError> {
+    Service::try_from(wire).map_err(|error| invalid_response(error.to_string()))
 }
 
 /// Convenience methods for a `Task` message: its states as comparable `TaskState` values, and its
@@ -68,13 +68,13 @@ impl Client {
             spec: Some(spec_to(spec)),
             request_id: random::bytes::<16>().to_vec(),
         };
-        let answer = Box::pin(self.request(self.services().create_service(request))).await?;
-        non_empty(answer.id, "the service's ID")
+        let response = Box::pin(self.request(self.services().create_service(request))).await?;
+        non_empty(response.id, "the service's ID")
     }
 
     /// Lists all services, including volumes.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
-        let page = async |after| {
+        let fetch_page = async |after| {
             let request = v1::ListServicesRequest {
                 limit: 0,
                 after,
@@ -84,13 +84,13 @@ impl Client {
             let page = self.request(self.services().list_services(request)).await?;
             Ok((page.services, page.next))
         };
-        all_pages("services", page).await?.into_iter().map(service).collect()
+        all_pages("services", fetch_page).await?.into_iter().map(service).collect()
     }
 
     pub(crate) async fn inspect_service(&self, reference: &str) -> Result<Service, CallError> {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-        let answer = self.request(self.services().inspect_service(request)).await?;
-        service(answer.service.ok_or_else(|| invalid_response("the service is missing"))?)
+        let response = self.request(self.services().inspect_service(request)).await?;
+        service(response.service.ok_or_else(|| invalid_response("the service is missing"))?)
     }
 
     /// Returns a volume's status, including the containers and systemd units that use it.
@@ -106,9 +106,9 @@ impl Client {
     ) -> Result<ResponseStream<v1::ServiceAndTasks, (Service, Vec<Task>)>, CallError> {
         let request = v1::InspectServiceRequest { reference: id.to_owned() };
         let stream = self.request(self.services().watch(request)).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, |both: v1::ServiceAndTasks| {
-            let tasks = both.tasks.into_iter().map(task).collect::<Result<_, _>>()?;
-            let wire = both.service.ok_or_else(|| invalid_response("the service is missing"))?;
+        Ok(ResponseStream::new(&self.host, stream, true, |message: v1::ServiceAndTasks| {
+            let tasks = message.tasks.into_iter().map(task).collect::<Result<_, _>>()?;
+            let wire = message.service.ok_or_else(|| invalid_response("the service is missing"))?;
             Ok((service(wire)?, tasks))
         }))
     }
@@ -125,28 +125,28 @@ impl Client {
 
     async fn tasks_of(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
         let request = v1::ListTasksRequest { reference, node };
-        let answer = self.request(self.services().tasks(request)).await?;
-        answer.tasks.into_iter().map(task).collect()
+        let response = self.request(self.services().tasks(request)).await?;
+        response.tasks.into_iter().map(task).collect()
     }
 
-    /// Updates a service's spec. Fails if the service has changed since the caller fetched `seen`.
+    /// Updates a service's spec. Fails if the service has changed since `service` was fetched.
     pub(crate) async fn update_service(
         &self,
-        seen: &Service,
+        service: &Service,
         spec: &ServiceSpec,
     ) -> Result<(), CallError> {
-        let reference = seen.id.clone();
-        let expected = seen.version_index;
+        let reference = service.id.clone();
+        let expected = service.version_index;
         let spec = Some(spec_to(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };
         Box::pin(self.request(self.services().update_service(request))).await.map(|_| ())
     }
 
     /// Restores a service's previous spec. Fails if the service has changed since the caller
-    /// fetched `seen`.
-    pub(crate) async fn rollback_service(&self, seen: &Service) -> Result<(), CallError> {
-        let reference = seen.id.clone();
-        let expected = seen.version_index;
+    /// fetched `service`.
+    pub(crate) async fn rollback_service(&self, service: &Service) -> Result<(), CallError> {
+        let reference = service.id.clone();
+        let expected = service.version_index;
         let request = v1::RollbackServiceRequest { reference, expected };
         self.request(self.services().rollback(request)).await.map(|_| ())
     }
@@ -173,8 +173,8 @@ impl Client {
         reference: &str,
     ) -> Result<(u64, Vec<String>), CallError> {
         let request = v1::KillTasksRequest { reference: reference.to_owned() };
-        let answer = self.request(self.services().kill(request)).await?;
-        Ok((answer.killed, answer.engines))
+        let response = self.request(self.services().kill(request)).await?;
+        Ok((response.killed, response.engines))
     }
 
     pub(crate) async fn logs(

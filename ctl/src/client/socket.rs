@@ -13,13 +13,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Connects to the socket, retrying while other clients have filled its backlog.
 pub(crate) async fn connect(path: &Path) -> io::Result<UnixStream> {
-    let late = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match UnixStream::connect(path).await {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < late => {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline => {
                 sleep(RETRY_DELAY).await;
             }
-            connected => return connected,
+            result => return result,
         }
     }
 }
@@ -44,8 +44,8 @@ mod tests {
             sleep(2 * RETRY_DELAY).await;
             listener.accept().unwrap();
         };
-        let (connected, ()) = tokio::join!(connect(&path), accepting);
+        let (result, ()) = tokio::join!(connect(&path), accepting);
         std::fs::remove_file(&path).unwrap();
-        connected.unwrap();
+        result.unwrap();
     }
 }

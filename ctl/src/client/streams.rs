@@ -35,11 +35,11 @@ impl<W, T> ResponseStream<W, T> {
         host: &Host,
         stream: Streaming<W>,
         follow: bool,
-        read: fn(W) -> Result<T, CallError>,
+        convert: fn(W) -> Result<T, CallError>,
     ) -> Self {
         // Disable the timeout when following, because the next message may take arbitrarily long.
         let time_limit = if follow { Duration::MAX } else { CALL_DEADLINE };
-        Self { host: host.clone(), stream, time_limit, read }
+        Self { host: host.clone(), stream, time_limit, read: convert }
     }
 
     /// Raises the per-message timeout to at least `time_limit`.
@@ -75,10 +75,10 @@ impl Client {
     ) -> Result<Events, CallError> {
         let mut events = EventsClient::new(self.channel.clone());
         let call = async {
-            let answer = events.watch(v1::WatchEventsRequest { after, only_past, until }).await;
-            answer.map(|answer| {
-                let forgotten_until = forgotten_until(answer.metadata());
-                answer.map(|stream| (stream, forgotten_until))
+            let result = events.watch(v1::WatchEventsRequest { after, only_past, until }).await;
+            result.map(|response| {
+                let forgotten_until = forgotten_until(response.metadata());
+                response.map(|stream| (stream, forgotten_until))
             })
         };
         let (stream, forgotten_until) = self.request(call).await?;

@@ -17,16 +17,16 @@ impl Client {
         uses: Option<u32>,
     ) -> Result<CreateTokenResponse, CallError> {
         let request = v1::CreateTokenRequest { role: role.into(), ttl_secs, uses };
-        let answer = self.request(self.tokens_client().create(request)).await?;
-        require(answer.listed.as_ref().map_or("", |token| &token.id), "the token's ID")?;
-        require(&answer.token, "the token")?;
-        require(&answer.advertise_addr, "the manager's address")?;
-        Ok(answer)
+        let response = self.request(self.tokens_client().create(request)).await?;
+        require(response.listed.as_ref().map_or("", |token| &token.id), "the token's ID")?;
+        require(&response.token, "the token")?;
+        require(&response.advertise_addr, "the manager's address")?;
+        Ok(response)
     }
 
     pub(crate) async fn tokens(&self) -> Result<Vec<Token>, CallError> {
-        let answer = self.request(self.tokens_client().list(v1::ListTokensRequest {})).await?;
-        Ok(answer.tokens)
+        let response = self.request(self.tokens_client().list(v1::ListTokensRequest {})).await?;
+        Ok(response.tokens)
     }
 
     pub(crate) async fn revoke_token(&self, reference: &str) -> Result<(), CallError> {

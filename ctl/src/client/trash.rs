@@ -16,14 +16,14 @@ impl Client {
     ) -> Result<Vec<v1::DeletedSecret>, CallError> {
         let filters: Vec<_> =
             filters.into_iter().map(|(key, value)| v1::Filter { key, value }).collect();
-        let page = async |after| {
+        let fetch_page = async |after| {
             let request =
                 v1::ListSecretsRequest { after, filters: filters.clone(), ..Default::default() };
             let page: v1::ListDeletedResponse =
                 self.call(Class::Secret, "ListDeleted", request).await?;
             Ok((page.secrets, page.next))
         };
-        all_pages("deleted secrets", page).await
+        all_pages("deleted secrets", fetch_page).await
     }
 
     pub(crate) async fn undelete_secrets(&self, references: Vec<String>) -> Result<(), CallError> {
@@ -47,21 +47,21 @@ impl Client {
 
     pub(crate) async fn plan_transfer(
         &self,
-        how: Transfer,
+        transfer: Transfer,
         source: String,
         target: String,
     ) -> Result<v1::TransferPlan, CallError> {
-        let request = v1::PlanTransferRequest { source, target, is_move: how == Transfer::Move };
+        let request = v1::PlanTransferRequest { source, target, is_move: transfer == Transfer::Move };
         self.call(Class::Secret, "PlanTransfer", request).await
     }
 
     pub(crate) async fn transfer_secret(
         &self,
-        how: Transfer,
+        transfer: Transfer,
         source: String,
         target: String,
     ) -> Result<(), CallError> {
-        let call = match how {
+        let call = match transfer {
             Transfer::Move => "Rename",
             Transfer::Copy => "Copy",
         };

@@ -106,14 +106,14 @@ mod tests {
     #[tokio::test]
     async fn fast_response_prints_no_notice() {
         let was_notified = Cell::new(false);
-        let answered = response(ready(7), async { was_notified.set(true) }).await;
-        assert_eq!((answered, was_notified.get()), (7, false));
+        let output = response(ready(7), async { was_notified.set(true) }).await;
+        assert_eq!((output, was_notified.get()), (7, false));
     }
 
     #[tokio::test]
     async fn slow_response_is_returned_after_notice() {
         let (sender, call) = oneshot::channel();
-        let answered = response(call, async { sender.send(7).unwrap() }).await;
-        assert_eq!(answered, Ok(7));
+        let output = response(call, async { sender.send(7).unwrap() }).await;
+        assert_eq!(output, Ok(7));
     }
 }

@@ -49,12 +49,12 @@ impl Client {
         &self,
         query: &v1::ListCertsRequest,
     ) -> Result<Vec<Cert>, CallError> {
-        let page = async |after| {
+        let fetch_page = async |after| {
             let request = v1::ListCertsRequest { after, ..query.clone() };
             let page = self.request(self.certs_client().list(request)).await?;
             Ok((page.certs, page.next))
         };
-        all_pages("certificates", page).await
+        all_pages("certificates", fetch_page).await
     }
 
     pub(crate) async fn inspect_cert(&self, serial: &str) -> Result<Cert, CallError> {
@@ -141,7 +141,7 @@ impl Client {
         let key = key.map(|key| key.danger_into_bytes()).unwrap_or_default();
         let request = Request::new(Wiped(v1::ImportCertAuthorityRequest { chain, key }));
         let path = PathAndQuery::from_static("/coffer.v1.CertAuthority/Import");
-        let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        self.request(client::unary(&mut caller, path, request)).await
+        let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+        self.request(client::unary(&mut grpc, path, request)).await
     }
 }

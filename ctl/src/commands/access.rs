@@ -39,10 +39,10 @@ enum AccessError {
 }
 
 /// Runs a `coffer access` subcommand.
-pub(crate) async fn run(choice: &HostSelection, command: AccessCommand) -> Result<(), Failure> {
+pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Result<(), Failure> {
     // `access test` needs no daemon, so it works in any context.
     let is_offline = matches!(command, AccessCommand::Policy(PolicyCommand::Test { .. }));
-    let host = &if is_offline { choice.socket()? } else { choice.host()? };
+    let host = &if is_offline { selection.socket()? } else { selection.host()? };
     match command {
         AccessCommand::Request(command) => Box::pin(requests::run(host, command)).await,
         AccessCommand::Policy(command) => Box::pin(policy::run(host, command)).await,
@@ -97,10 +97,10 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
         confirm_all_names(host, binding)?;
     }
     let client = Client::connect(host).await?;
-    let (line, open_until) =
+    let (line, expires_at) =
         client.invite(&name, binding.clone(), addr.unwrap_or_default()).await?;
     if format.is_json() {
-        let expiry = human::rfc3339(open_until);
+        let expiry = human::rfc3339(expires_at);
         let fields = [("URL", line.as_str()), ("ExpiresAt", expiry.as_str())];
         return Ok(out::json(&BTreeMap::from(fields))?);
     }
@@ -109,7 +109,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     }
     out::line(format_args!(
         "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{rights}",
-        human::to_the_second(open_until)
+        human::to_the_second(expires_at)
     ))?;
     if ["coffer://127.", "coffer://[::1]"].iter().any(|loopback| line.starts_with(loopback)) {
         out::line(
@@ -122,8 +122,8 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
     let subject = &binding.subject;
-    let what = display::role_over_names(binding);
-    let question = format!("Make {subject} {what}? This covers every name.");
+    let description = display::role_over_names(binding);
+    let question = format!("Make {subject} {description}? This covers every name.");
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
 
@@ -139,7 +139,7 @@ async fn grant(
     let people = count(reach.identities, "identity", "identities");
     out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
     let subject = &binding.subject;
-    let what = display::role_over_names(binding);
+    let description = display::role_over_names(binding);
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
     if let Some(until) = reach.replaced_until.filter(is_later) {
         let before = if until == 0 {
@@ -158,19 +158,19 @@ async fn grant(
         client = Client::connect(host).await?;
     }
     client.grant(binding, false).await?;
-    Ok(out::line(format_args!("{subject} is now {what}."))?)
+    Ok(out::line(format_args!("{subject} is now {description}."))?)
 }
 
-fn count(count: u64, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
+fn count(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
-fn match_summary(answer: &GrantResponse) -> String {
+fn match_summary(response: &GrantResponse) -> String {
     format!(
         "These names currently match {}, {} and {}.",
-        count(answer.secrets, "secret", "secrets"),
-        count(answer.configs, "config", "configs"),
-        count(answer.services, "service", "services"),
+        count(response.secrets, "secret", "secrets"),
+        count(response.configs, "config", "configs"),
+        count(response.services, "service", "services"),
     )
 }
 
@@ -183,12 +183,12 @@ async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
     out::line(format_args!("{subject} is no longer {}.", display::role_over_names(&binding)))?;
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
-        let asked = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
-        let Some(left) = asked.ok().and_then(|answer| answer.binding) else { continue };
-        let what = display::role_over_names(&left);
-        let by = &left.subject;
+        let result = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
+        let Some(remaining) = result.ok().and_then(|response| response.binding) else { continue };
+        let description = display::role_over_names(&remaining);
+        let holder = &remaining.subject;
         return Ok(out::line(format_args!(
-            "{subject} can still {verb} these secrets, because {by} is {what}."
+            "{subject} can still {verb} these secrets, because {holder} is {description}."
         ))?);
     }
     Ok(())
@@ -201,20 +201,20 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
         suspended: Some(suspended),
         ..IdentityChange::default()
     };
-    let done =
+    let outcome =
         for_each::print_done(names, async |name| client.update_identity(change(name)).await).await;
     if suspended {
         rotation_advice(&client, names).await.iter().try_for_each(out::progress)?;
     }
-    done
+    outcome
 }
 
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let advice = rotation_advice(&client, names).await;
-    let done = for_each::print_done(names, async |name| client.remove_subject(name).await).await;
+    let outcome = for_each::print_done(names, async |name| client.remove_subject(name).await).await;
     advice.iter().try_for_each(out::progress)?;
-    done
+    outcome
 }
 
 /// Returns a message for each subject that can access secrets, recommending that those secrets be
@@ -254,8 +254,8 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     out::line(&group)?;
     // Warn if the group has no bindings. A mistyped group name silently creates a new group, and
     // this helps the user notice.
-    let is_unbound = |one: &client::Subject| one.name == group.as_str() && one.bindings.is_empty();
-    if !add.is_empty() && client.subjects().await.is_ok_and(|all| all.iter().any(is_unbound)) {
+    let is_unbound = |subject: &client::Subject| subject.name == group.as_str() && subject.bindings.is_empty();
+    if !add.is_empty() && client.subjects().await.is_ok_and(|subjects| subjects.iter().any(is_unbound)) {
         out::line(format_args!(
             "This group has no roles yet. To grant one, run: coffer access grant {group} ROLE 'PREFIX-*'"
         ))?;

@@ -40,7 +40,7 @@ struct ManagerRow<'a> {
 impl<'a> ManagerRow<'a> {
     fn of(manager: &'a ApiPortManager, port: &ApiPortResponse) -> Self {
         let listener = manager.listener.as_ref();
-        let consul_url = listener.map_or("", |one| &one.consul_url);
+        let consul_url = listener.map_or("", |listener| &listener.consul_url);
         let has_discovery = !consul_url.is_empty() || port.dns_addr != "none";
         let status = match listener {
             None => "unknown: no response",
@@ -48,7 +48,7 @@ impl<'a> ManagerRow<'a> {
             Some(listener) if listener.addr.is_empty() && !has_discovery => "off",
             Some(_) => "listening",
         };
-        let (addr, url) = listener.map_or(("", ""), |one| (&one.addr, &one.url));
+        let (addr, url) = listener.map_or(("", ""), |listener| (&listener.addr, &listener.url));
         Self { id: &manager.node_id, hostname: &manager.hostname, addr, url, consul_url, status }
     }
 }
@@ -62,9 +62,9 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
             ca => Ok(out::line(ca)?),
         };
     }
-    let (cert, key) = port.secrets.as_ref().map(|one| (&*one.chain, &*one.key)).unzip();
+    let (cert, key) = port.secrets.as_ref().map(|secrets| (&*secrets.chain, &*secrets.key)).unzip();
     if format.is_json() {
-        let managers = port.managers.iter().map(|one| ManagerRow::of(one, &port)).collect();
+        let managers = port.managers.iter().map(|manager| ManagerRow::of(manager, &port)).collect();
         return Ok(out::json(&PortJson {
             addr: &port.addr,
             names: &port.names,
@@ -92,11 +92,11 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
 pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
     let port = client.api_port().await?;
     out::progress(format_args!("\n{}", manager_table(&port)))?;
-    let listeners = || port.managers.iter().filter_map(|one| one.listener.as_ref());
-    if let Some(failed) = listeners().find(|one| !one.problem.is_empty()) {
+    let listeners = || port.managers.iter().filter_map(|manager| manager.listener.as_ref());
+    if let Some(failed) = listeners().find(|listener| !listener.problem.is_empty()) {
         return Err(ClusterError::ApiPortFailed(failed.problem.clone()).into());
     }
-    if listeners().any(|one| !one.addr.is_empty() || one.consul_url.starts_with("https:")) {
+    if listeners().any(|listener| !listener.addr.is_empty() || listener.consul_url.starts_with("https:")) {
         out::progress(
             "\nTo get the CA that HTTPS clients must trust, run: coffer cluster api --ca",
         )?;
@@ -105,15 +105,15 @@ pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
 }
 
 fn manager_table(port: &ApiPortResponse) -> String {
-    let managers = port.managers.iter().map(|one| ManagerRow::of(one, port));
+    let managers = port.managers.iter().map(|manager| ManagerRow::of(manager, port));
     let mut rows: Vec<_> =
-        managers.map(|one| [one.hostname, one.addr, one.url, one.consul_url, one.status]).collect();
+        managers.map(|row| [row.hostname, row.addr, row.url, row.consul_url, row.status]).collect();
     rows.sort_unstable();
     rows.insert(0, ["MANAGER", "API ADDRESS", "URL", "CONSUL URL", "STATUS"]);
-    let cells = |[name, addr, url, consul, status]: [&str; 5]| {
+    let to_cells = |[name, addr, url, consul, status]: [&str; 5]| {
         let consul = (port.consul_addr != "none").then_some(consul);
         [name, addr, url].into_iter().chain(consul).chain([status]).map(str::to_owned).collect()
     };
-    let rows: Vec<Vec<_>> = rows.into_iter().map(cells).collect();
+    let rows: Vec<Vec<_>> = rows.into_iter().map(to_cells).collect();
     table::layout(&rows).trim_end().to_owned()
 }

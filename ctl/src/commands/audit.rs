@@ -100,7 +100,7 @@ async fn reads(
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let logs = if args.changes { &["changes"] } else { logs };
     let now = clock::now_ns();
-    let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.resolve(now)));
+    let [since, until] = [args.since, args.until].map(|moment| moment.map(|moment| moment.resolve(now)));
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(AuditError::Reversed);
     }
@@ -138,26 +138,26 @@ async fn show(
         query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
     let has_default_limit =
         !query.follow && query.limit == 0 && query.since.is_none() && query.after.is_none();
-    let mut answers = Client::connect(host).await?.audit(query).await?;
+    let mut stream = Client::connect(host).await?.audit(query).await?;
     if *format == LineFormat::Plain {
         record::header(Page::for_stdout()).print()?;
     }
-    let mut shown = Ok(());
+    let mut outcome = Ok(());
     let mut count = 0;
-    while let Some(answer) = answers.next().await? {
-        match answer {
-            Some(Answer::Record(one)) => {
+    while let Some(message) = stream.next().await? {
+        match message {
+            Some(Answer::Record(record)) => {
                 if *format == LineFormat::Plain {
-                    record::row(Page::for_stdout(), &one).print()?;
+                    record::row(Page::for_stdout(), &record).print()?;
                 } else {
-                    out::line(format.render(&record::fields(&one), String::new)?)?;
+                    out::line(format.render(&record::fields(&record), String::new)?)?;
                 }
                 count += 1;
             }
             Some(Answer::Notice(text)) => out::error_line(out::printable(&text)),
             Some(Answer::Missing(text)) => {
                 out::error_line(out::printable(&text));
-                shown = Err(Failure::silent(1));
+                outcome = Err(Failure::silent(1));
             }
             Some(Answer::Cursor(cursor)) => {
                 cursor_file.map_or(Ok(()), |path| store_cursor(path, cursor))?;
@@ -177,13 +177,13 @@ async fn show(
             "Showing the last {count} records. Use --since or -n to see more."
         ));
     }
-    if is_endless { Err(AuditError::Ended.into()) } else { shown }
+    if is_endless { Err(AuditError::Ended.into()) } else { outcome }
 }
 
 fn load_cursor(path: &Path) -> Result<Option<AuditCursor>, AuditError> {
     let numbers: Option<BTreeMap<String, u64>> = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()),
+        result => result.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()),
     };
     let numbers = numbers.ok_or_else(|| AuditError::Cursor(path.to_owned()))?;
     Ok(Some(AuditCursor { numbers: numbers.into_iter().collect() }))
@@ -192,7 +192,7 @@ fn load_cursor(path: &Path) -> Result<Option<AuditCursor>, AuditError> {
 /// Saves the cursor atomically, so that the position is not lost if this process is killed.
 fn store_cursor(path: &Path, cursor: AuditCursor) -> Result<(), WriteError> {
     let numbers = serde_json::Value::from_iter(cursor.numbers);
-    let draft = path.with_added_extension("new");
-    private_file::replace(&draft, format!("{numbers}\n").as_bytes())?;
-    fs::rename(&draft, path).map_err(|error| WriteError::new(path, &error))
+    let temp_path = path.with_added_extension("new");
+    private_file::replace(&temp_path, format!("{numbers}\n").as_bytes())?;
+    fs::rename(&temp_path, path).map_err(|error| WriteError::new(path, &error))
 }

@@ -80,9 +80,9 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     print_derivation_notice(&passphrase);
     let (header, mut bytes) = client.save_backup(recipients, passphrase, args.stale).await?;
     let mut length = 0_u64;
-    while let Some(piece) = bytes.next().await? {
-        length += u64::try_from(piece.len()).unwrap_or(u64::MAX);
-        target.write(&piece)?;
+    while let Some(chunk) = bytes.next().await? {
+        length += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+        target.write(&chunk)?;
     }
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
@@ -114,8 +114,8 @@ async fn inspect(
     let start = io::Read::take(file, BACKUP_START_BYTES);
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let sent = client.inspect_backup(key, start).await;
-    let header = sent.map_err(|error| failure(path, error))?;
+    let result = client.inspect_backup(key, start).await;
+    let header = result.map_err(|error| failure(path, error))?;
     Ok(out::text(if is_json { document(&header) } else { lines(&header) })?)
 }
 
@@ -129,8 +129,8 @@ async fn verify(
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let sent = client.verify_backup(key, file).await;
-    let (header, values) = sent.map_err(|error| failure(path, error))?;
+    let result = client.verify_backup(key, file).await;
+    let (header, values) = result.map_err(|error| failure(path, error))?;
     if format.is_json() {
         return Ok(out::text(document(&header))?);
     }
@@ -148,8 +148,8 @@ async fn restore(
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let sent = client.restore_backup(key, advertise_addr, file).await;
-    let restored = sent.map_err(|error| failure(path, error))?;
+    let result = client.restore_backup(key, advertise_addr, file).await;
+    let restored = result.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {
         lock::print_and_activate(
@@ -161,7 +161,7 @@ async fn restore(
         .await?;
         lock::wait_for_disks(&client, false).await?;
     }
-    if client.subjects().await.is_ok_and(|all| all.iter().any(|one| !one.is_group)) {
+    if client.subjects().await.is_ok_and(|subjects| subjects.iter().any(|subject| !subject.is_group)) {
         out::line(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
@@ -179,8 +179,8 @@ async fn restore_secrets(
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let sent = client.restore_secrets(key, only, file).await;
-    for secret in sent.map_err(|error| failure(path, error))?.secrets {
+    let result = client.restore_secrets(key, only, file).await;
+    for secret in result.map_err(|error| failure(path, error))?.secrets {
         out::line(format_args!("{}: restored as version {}", secret.name, secret.number))?;
     }
     Ok(())
@@ -222,13 +222,13 @@ fn lines(header: &BackupHeader) -> String {
 }
 
 fn document(header: &BackupHeader) -> String {
-    let whole = json!({
+    let object = json!({
         "ClusterID": header.cluster_id, "NodeID": header.node_id,
         "RecoveryEpoch": header.recovery_epoch, "Index": header.index,
         "TakenAt": human::rfc3339(header.taken_at), "Secrets": header.secrets,
         "Configs": header.configs, "Services": header.services, "Nodes": header.nodes,
     });
-    format!("{whole}\n")
+    format!("{object}\n")
 }
 
 fn open(path: &Path) -> Result<File, BackupError> {

@@ -69,16 +69,16 @@ async fn list(client: &Client, args: &CaLogArgs) -> Result<(), Failure> {
 }
 
 fn row(certificate: Certificate) -> Row {
-    let [issued, begins, ends] =
+    let [issued_at, valid_from, expires_at] =
         [certificate.issued_at, certificate.valid_from, certificate.expires_at].map(human::rfc3339);
     let cells = vec![
         certificate.number.to_string(),
-        issued,
+        issued_at,
         certificate.kind().word().to_owned(),
         certificate.node,
-        ends,
+        expires_at,
         HEXLOWER.encode(&certificate.serial),
-        begins,
+        valid_from,
         HEXLOWER.encode(&certificate.digest),
         HEXLOWER.encode(&certificate.key),
         HEXLOWER.encode(&certificate.chain),

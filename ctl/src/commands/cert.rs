@@ -81,13 +81,13 @@ fn timestamp(secs: u64) -> String {
 /// Formats an expiry as `in 7 days` or `2 hours ago`.
 fn relative(secs: u64) -> String {
     let now = clock::now_ns();
-    let at = nanos(secs);
-    if at < now {
-        return human::age(now, at).to_lowercase();
+    let expires_at = nanos(secs);
+    if expires_at < now {
+        return human::age(now, expires_at).to_lowercase();
     }
     // Years are truncated, so a new ten-year root would otherwise expire "in 9 years".
-    let left = (at - now).saturating_add((at - now) / 1_000);
-    format!("in {}", human::duration(left).to_lowercase())
+    let remaining = (expires_at - now).saturating_add((expires_at - now) / 1_000);
+    format!("in {}", human::duration(remaining).to_lowercase())
 }
 
 fn nanos(secs: u64) -> i64 {

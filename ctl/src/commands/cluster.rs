@@ -63,15 +63,15 @@ pub(crate) async fn init(
     autolock: bool,
     volumes: bool,
     settings: &ClusterSettingsArgs,
-    external: Vec<ExternalCa>,
+    external_cas: Vec<ExternalCa>,
 ) -> Result<(), Failure> {
-    let rotation = root::external_root(&external)?;
+    let rotation = root::external_root(&external_cas)?;
     let client = Client::connect(host).await?;
-    let (mut made, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
-    if let Some(wanted) = rotation {
+    let (mut response, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
+    if let Some(new_root) = rotation {
         // Switch to the external CA. The cluster had to be created with its own root first, because
         // only a node in a cluster can contact the external CA.
-        if let Err(error) = root::change_to(&client, wanted).await {
+        if let Err(error) = root::change_to(&client, new_root).await {
             out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
             // Print the unlock key despite the error, because the cluster was created and its disk is
             // already locked.
@@ -80,11 +80,11 @@ pub(crate) async fn init(
             }
             return Err(error);
         }
-        made.worker_token = client.join_tokens().await?.worker;
+        response.worker_token = client.join_tokens().await?.worker;
     }
     // The volume driver is enabled separately on each node.
     let join = if volumes { "join --volumes --token" } else { "join --token" };
-    out::progress(init_text(dialect, &made).replace("join --token", join))?;
+    out::progress(init_text(dialect, &response).replace("join --token", join))?;
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
         lock::print_and_activate(&client, dialect, "\n", key).await?;
@@ -110,41 +110,41 @@ pub(crate) async fn force_new_cluster(
     }
     out::progress("Contacting the other managers...")?;
     // This fails if the other managers are still operating as a cluster without this one.
-    let remains = client.preview_force_new_cluster().await?;
-    out::progress(recovery_summary(&status, &remains, clock::now_ns()))?;
+    let state = client.preview_force_new_cluster().await?;
+    out::progress(recovery_summary(&status, &state, clock::now_ns()))?;
     if !is_confirmed {
         if !std::io::stdin().is_terminal() {
             return Err(ClusterError::ConfirmationRequired.into());
         }
         confirm::ask(host, "Continue?")?;
     }
-    let made = client.force_new_cluster().await?;
-    Ok(out::line(init_text(dialect, &made))?)
+    let response = client.force_new_cluster().await?;
+    Ok(out::line(init_text(dialect, &response))?)
 }
 
-fn recovery_summary(status: &StatusResponse, remains: &RecoverableState, now_ns: i64) -> String {
-    let others: Vec<_> = remains.probed.iter().map(manager_line).collect();
+fn recovery_summary(status: &StatusResponse, state: &RecoverableState, now_ns: i64) -> String {
+    let others: Vec<_> = state.probed.iter().map(manager_line).collect();
     format!(
         "This manager has the data of cluster {} up to log entry {} (term {}), last changed {}. It contains {}.\nAny later writes acknowledged by other managers will be lost.\nThese managers will be permanently fenced off and must rejoin as new nodes:\n{}",
         status.cluster_id,
-        remains.last_index,
-        remains.term,
-        human::age(now_ns, remains.at),
+        state.last_index,
+        state.term,
+        human::age(now_ns, state.at),
         human::object_counts([status.secrets, status.configs, status.services, status.nodes]),
         if others.is_empty() { "  none".to_owned() } else { others.join("\n") }
     )
 }
 
-fn manager_line(one: &ProbedManager) -> String {
-    let answer = match one {
+fn manager_line(manager: &ProbedManager) -> String {
+    let status = match manager {
         ProbedManager { is_reachable: false, .. } => "unreachable",
         ProbedManager { has_unknown_key: true, .. } => {
             "reachable, but has an unknown key and no leader"
         }
         ProbedManager { .. } => "reachable, but also has no leader",
     };
-    let name = if one.hostname.is_empty() { &one.node_id } else { &one.hostname };
-    format!("  {name}  {}  {answer}", one.addr)
+    let name = if manager.hostname.is_empty() { &manager.node_id } else { &manager.hostname };
+    format!("  {name}  {}  {status}", manager.addr)
 }
 
 fn init_text(dialect: Dialect, response: &InitResponse) -> String {

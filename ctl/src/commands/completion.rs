@@ -49,31 +49,31 @@ pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
 
 /// Prints the completions for the last word of a command line. Object names are offered only if the
 /// cluster is reachable.
-pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failure> {
-    let begun = &typed.last().map_or_else(String::new, |word| word.replace("\\ ", " "));
-    let words = match complete::next(&args::command(), typed) {
+pub(crate) async fn complete(host: &Host, command_line: &[String]) -> Result<(), Failure> {
+    let prefix = &command_line.last().map_or_else(String::new, |word| word.replace("\\ ", " "));
+    let words = match complete::next(&args::command(), command_line) {
         Completion::Words(words) => words,
         Completion::Names(kind) => {
-            timeout(TIMEOUT, names(host, kind, begun)).await.unwrap_or(Ok(Vec::new()))?
+            timeout(TIMEOUT, names(host, kind, prefix)).await.unwrap_or(Ok(Vec::new()))?
         }
         Completion::Other => Vec::new(),
     };
-    let fitting = words.into_iter().filter(|word| word.starts_with(begun));
-    Ok(out::text(fitting.map(|word| word + "\n").collect::<String>())?)
+    let matches = words.into_iter().filter(|word| word.starts_with(prefix));
+    Ok(out::text(matches.map(|word| word + "\n").collect::<String>())?)
 }
 
-async fn names(host: &Host, kind: Kind, begun: &str) -> Result<Vec<String>, Failure> {
+async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Failure> {
     // The certificate calls do not support stale reads.
     let is_cert = matches!(kind, Kind::Cert | Kind::CertProfile);
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
     let client = Client::connect(&host.reading(consistency)).await?;
-    let values = async |class| {
-        let found = client.list_secrets(class, vec![("name".to_owned(), begun.to_owned())]).await?;
-        Ok(found.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
+    let list_names = async |class| {
+        let secrets = client.list_secrets(class, vec![("name".to_owned(), prefix.to_owned())]).await?;
+        Ok(secrets.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
     };
     match kind {
-        Kind::Secret => values(Class::Secret).await,
-        Kind::Config => values(Class::Config).await,
+        Kind::Secret => list_names(Class::Secret).await,
+        Kind::Config => list_names(Class::Config).await,
         Kind::Node => {
             Ok(client.nodes().await?.nodes.into_iter().map(|node| node.hostname).collect())
         }

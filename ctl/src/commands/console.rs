@@ -92,11 +92,11 @@ fn report_enter(presses: &mpsc::Sender<()>) -> Option<()> {
             thread::sleep(FOREGROUND_POLL_INTERVAL);
             continue;
         }
-        let typed = input.fill_buf().ok().filter(|typed| !typed.is_empty())?;
-        if typed.contains(&b'\n') {
+        let buffered = input.fill_buf().ok().filter(|buffered| !buffered.is_empty())?;
+        if buffered.contains(&b'\n') {
             presses.blocking_send(()).ok()?;
         }
-        let length = typed.len();
+        let length = buffered.len();
         input.consume(length);
     }
 }

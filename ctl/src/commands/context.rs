@@ -18,20 +18,20 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Runs a `coffer context` subcommand.
-pub(crate) async fn run(choice: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
+pub(crate) async fn run(selection: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
     match command {
-        ContextCommand::Ls(args) => list(choice, &args),
+        ContextCommand::Ls(args) => list(selection, &args),
         ContextCommand::Use { name } => choose(&name),
         ContextCommand::Rm { names } => remove(&names),
-        ContextCommand::Env => env(choice).await,
+        ContextCommand::Env => env(selection).await,
     }
 }
 
-fn list(choice: &HostSelection, args: &ListArgs) -> Result<(), Failure> {
+fn list(selection: &HostSelection, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let in_use = choice.context_name();
+    let current = selection.context_name();
     let row = |name: &str, cells: [String; 3]| {
-        let is_current = in_use.as_deref() == Some(name);
+        let is_current = current.as_deref() == Some(name);
         let cells = [name.to_owned()].into_iter().chain(cells).chain([is_current.to_string()]);
         let mark = if is_current { " *" } else { "" };
         Row { cells: cells.collect(), labels: Labels::new(), mark }
@@ -81,10 +81,10 @@ fn remove(names: &[String]) -> Result<(), Failure> {
     exit::all(errors)
 }
 
-async fn env(choice: &HostSelection) -> Result<(), Failure> {
+async fn env(selection: &HostSelection) -> Result<(), Failure> {
     // These take precedence in `bao`, which could then send the token to another server.
     const UNSET_BAO: &str = "unset BAO_ADDR BAO_CACERT BAO_TOKEN";
-    let host = choice.host()?;
+    let host = selection.host()?;
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());
         return Ok(out::line(format_args!(
@@ -93,11 +93,11 @@ async fn env(choice: &HostSelection) -> Result<(), Failure> {
     };
     let addr = context.addrs.first().map_or("", String::as_str);
     let [docker, vault] = ["tcp", "https"].map(|scheme| quoted(&format!("{scheme}://{addr}")));
-    let folder = session::folder(&context.name)?;
-    let [ca, folder] =
-        [folder.join(session::CA), folder].map(|path| quoted(&path.to_string_lossy()));
+    let dir = session::folder(&context.name)?;
+    let [ca, dir] =
+        [dir.join(session::CA), dir].map(|path| quoted(&path.to_string_lossy()));
     out::line(format_args!(
-        "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={folder}\n{UNSET_BAO}"
+        "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={dir}\n{UNSET_BAO}"
     ))?;
     let token = async { Client::connect(&host).await?.create_session_token().await };
     match token.await {

@@ -36,7 +36,7 @@ pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Resu
 async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
     let mut progress = Progress::default();
     let mut display = ProgressLine::on_stdout();
-    let mut since: Option<Instant> = None;
+    let mut converged_at: Option<Instant> = None;
     let mut changes = client.watch_service(service_id).await?;
     let (mut service, mut tasks) = changes.changed().await?;
     loop {
@@ -49,16 +49,16 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
         if let Some(paused) = paused(&service) {
             return Err(paused.into());
         }
-        if let Some(end) = job_outcome(&service) {
-            end?;
+        if let Some(outcome) = job_outcome(&service) {
+            outcome?;
             return if quiet { Ok(()) } else { Ok(out::line("job complete")?) };
         }
-        since = progress.is_complete.then(|| since.unwrap_or_else(Instant::now));
-        let stable_at = since.and_then(|since| since.checked_add(monitor_period(&service)));
+        converged_at = progress.is_complete.then(|| converged_at.unwrap_or_else(Instant::now));
+        let stable_at = converged_at.and_then(|converged_at| converged_at.checked_add(monitor_period(&service)));
         (service, tasks) = match stable_at {
             None => changes.changed().await?,
-            Some(at) if at <= Instant::now() => break,
-            Some(at) => match timeout_at(at, changes.changed()).await {
+            Some(deadline) if deadline <= Instant::now() => break,
+            Some(deadline) => match timeout_at(deadline, changes.changed()).await {
                 Ok(changed) => changed?,
                 // No changes arrived during the monitor period. That could also mean that this
                 // manager is partitioned from the others, so fetch the state again to be sure.
@@ -80,28 +80,28 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
 /// that cannot be scheduled counts as unfinished.
 fn job_outcome(service: &Service) -> Option<Result<(), ServiceError>> {
     let job = service.job?;
-    let wanted = service.desired_tasks;
-    if job.completed + job.failed < wanted || wanted == 0 && !service.obstacle.is_empty() {
+    let desired = service.desired_tasks;
+    if job.completed + job.failed < desired || desired == 0 && !service.obstacle.is_empty() {
         return None;
     }
     let name = service.spec.name.to_string();
     let failed = job.failed;
-    Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, wanted }) })
+    Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, wanted: desired }) })
 }
 
 /// Returns the monitor period from the service's update or rollback policy.
 fn monitor_period(service: &Service) -> Duration {
     let update = service.update.as_ref();
-    let goes_back = update
+    let is_rollback = update
         .is_some_and(|update| update.cause == Cause::Rollback && update.progress != Stage::Paused);
-    let rules = if goes_back { &service.spec.rollback } else { &service.spec.update };
-    Duration::from_nanos(rules.monitor_ns)
+    let policy = if is_rollback { &service.spec.rollback } else { &service.spec.update };
+    Duration::from_nanos(policy.monitor_ns)
 }
 
 fn paused(service: &Service) -> Option<ServiceError> {
     let update = service.update.as_ref().filter(|update| update.progress == Stage::Paused)?;
-    let what = if update.cause == Cause::Rollback { "rollback" } else { "update" };
-    Some(ServiceError::Paused(what, update.message.clone()))
+    let operation = if update.cause == Cause::Rollback { "rollback" } else { "update" };
+    Some(ServiceError::Paused(operation, update.message.clone()))
 }
 
 /// The most recently printed progress, which is used to avoid printing the same line twice.
@@ -119,40 +119,40 @@ impl Progress {
     fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
         let rollback = service.update.as_ref().filter(|update| {
-            let goes_back = (update.cause, update.progress) == (Cause::Rollback, Stage::Running);
-            goes_back && update.message != self.rollback
+            let is_rollback = (update.cause, update.progress) == (Cause::Rollback, Stage::Running);
+            is_rollback && update.message != self.rollback
         });
         if let Some(update) = rollback {
             self.rollback.clone_from(&update.message);
             lines.push(format!("rollback: {}", update.message));
         }
-        let wanted = service.desired_tasks;
-        for (place, error) in latest_errors(tasks) {
-            let is_new = self.errors.insert(place.clone(), error.clone()).as_ref() != Some(&error);
-            lines.extend(is_new.then(|| format!("{place}/{wanted}: {error}")));
+        let desired = service.desired_tasks;
+        for (slot, error) in latest_errors(tasks) {
+            let is_new = self.errors.insert(slot.clone(), error.clone()).as_ref() != Some(&error);
+            lines.extend(is_new.then(|| format!("{slot}/{desired}: {error}")));
         }
         // A task that completed successfully counts as running, unless the service's policy is to
         // always restart its tasks.
-        let ends = service.spec.restart.condition != RestartCondition::Always;
+        let can_complete = service.spec.restart.condition != RestartCondition::Always;
         let is_up = |task: &&Task| {
-            let runs = task.current() == TaskState::Running && task.desired() == TaskState::Running;
-            !task.is_outdated && (runs || (ends && task.current() == TaskState::Complete))
+            let is_running = task.current() == TaskState::Running && task.desired() == TaskState::Running;
+            !task.is_outdated && (is_running || (can_complete && task.current() == TaskState::Complete))
         };
-        let up: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::slot_or_node).collect();
-        let up = u64::try_from(up.len()).unwrap_or(u64::MAX).min(wanted);
-        let up = service.job.map_or(up, |job| job.completed);
-        self.is_complete = up == wanted && service.job.is_none();
+        let ready: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::slot_or_node).collect();
+        let ready = u64::try_from(ready.len()).unwrap_or(u64::MAX).min(desired);
+        let ready = service.job.map_or(ready, |job| job.completed);
+        self.is_complete = ready == desired && service.job.is_none();
         // Tell the user if tasks are waiting for a suitable node.
-        let obstacle = if self.is_complete { "" } else { &service.obstacle };
-        if self.obstacle != *obstacle {
-            obstacle.clone_into(&mut self.obstacle);
-            lines.extend(Some(self.obstacle.clone()).filter(|shown| !shown.is_empty()));
+        let blocker = if self.is_complete { "" } else { &service.obstacle };
+        if self.obstacle != *blocker {
+            blocker.clone_into(&mut self.obstacle);
+            lines.extend(Some(self.obstacle.clone()).filter(|message| !message.is_empty()));
         }
-        if self.counted.replace((up, wanted)) == Some((up, wanted)) {
+        if self.counted.replace((ready, desired)) == Some((ready, desired)) {
             return lines;
         }
-        let how = if service.job.is_some() { " completed" } else { "" };
-        lines.push(format!("overall progress: {up} out of {wanted} tasks{how}"));
+        let suffix = if service.job.is_some() { " completed" } else { "" };
+        lines.push(format!("overall progress: {ready} out of {desired} tasks{suffix}"));
         if self.is_complete {
             // Round up to whole seconds.
             let secs = monitor_period(service).as_millis().div_ceil(1_000);
@@ -165,8 +165,8 @@ impl Progress {
 
 /// Returns the latest error for each slot that has one.
 fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
-    let of_now = tasks.iter().filter(|task| !task.is_outdated);
-    let mut failed: Vec<_> = of_now.filter(|task| is_failure(task)).collect();
+    let current_tasks = tasks.iter().filter(|task| !task.is_outdated);
+    let mut failed: Vec<_> = current_tasks.filter(|task| is_failure(task)).collect();
     failed.sort_by_key(|task| task.status_at);
     failed.into_iter().map(|task| (task.slot_or_node(), describe(task))).collect()
 }
@@ -174,9 +174,9 @@ fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
 /// Returns whether a task failed. The exit code is ignored if the task was asked to stop.
 fn is_failure(task: &Task) -> bool {
     let is_done = (task.current(), task.desired()) == (TaskState::Complete, TaskState::Complete);
-    let ended_itself =
+    let has_exited =
         task.current() != TaskState::Shutdown && !is_done && task.exit_code.is_some();
-    task.current().has_ended() && (!task.error.is_empty() || ended_itself)
+    task.current().has_ended() && (!task.error.is_empty() || has_exited)
 }
 
 fn describe(task: &Task) -> String {
@@ -286,11 +286,11 @@ mod tests {
 
     #[test]
     fn rollback_is_reported_and_pause_stops_waiting() {
-        let back = service(1, Some(Stage::Running));
-        let lines = Progress::default().observe(&back, &[]);
+        let rolling_back = service(1, Some(Stage::Running));
+        let lines = Progress::default().observe(&rolling_back, &[]);
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);
-        assert_eq!(paused(&back), None);
-        let shown = paused(&service(1, Some(Stage::Paused))).unwrap().to_string();
-        assert_eq!(shown, "service rollback paused: task x");
+        assert_eq!(paused(&rolling_back), None);
+        let message = paused(&service(1, Some(Stage::Paused))).unwrap().to_string();
+        assert_eq!(message, "service rollback paused: task x");
     }
 }

@@ -64,13 +64,13 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
         "Starting a temporary single-node cluster in {}\n",
         dev_dir.root().display()
     ))?;
-    let shown = tokio::select! {
-        shown = run_demo(args, &host, &dev_dir, &mut daemon) => shown,
+    let outcome = tokio::select! {
+        outcome = run_demo(args, &host, &dev_dir, &mut daemon) => outcome,
         () = signals.next() => Ok(()),
     };
     let stopped = daemon.stop().await;
     let removed = dev_dir.remove();
-    shown?;
+    outcome?;
     stopped?;
     removed?;
     Ok(out::line("\nStopped. The temporary cluster has been removed.")?)
@@ -85,7 +85,7 @@ async fn run_demo(
 ) -> Result<(), Failure> {
     let client = daemon.ready(host).await?;
     tokio::select! {
-        shown = demo::run(&client) => shown?,
+        outcome = demo::run(&client) => outcome?,
         died = daemon.exited() => return Err(died.into()),
     }
     // An open connection would delay the daemon's shutdown.
@@ -115,7 +115,7 @@ async fn serve_console(host: &Host, dev_dir: &DevDir) -> Result<(), Failure> {
 
 fn next_steps(host: &Host) -> String {
     let path = match path_to_add() {
-        Some(folder) => format!("  export PATH={}:$PATH\n", quoted(&folder)),
+        Some(dir) => format!("  export PATH={}:$PATH\n", quoted(&dir)),
         None => String::new(),
     };
     format!(
@@ -126,12 +126,12 @@ fn next_steps(host: &Host) -> String {
 
 /// Returns this executable's directory, unless it is already in `PATH`.
 fn path_to_add() -> Option<String> {
-    let folder = std::env::current_exe().ok()?.parent()?.to_owned();
-    let is_listed = |path| std::env::split_paths(&path).any(|listed: PathBuf| listed == folder);
+    let dir = std::env::current_exe().ok()?.parent()?.to_owned();
+    let is_listed = |path| std::env::split_paths(&path).any(|path_dir: PathBuf| path_dir == dir);
     if std::env::var_os("PATH").is_some_and(is_listed) {
         None
     } else {
-        folder.to_str().map(str::to_owned)
+        dir.to_str().map(str::to_owned)
     }
 }
 

@@ -57,21 +57,21 @@ struct Finding {
 }
 
 impl Finding {
-    fn fine(what: &'static str, found: impl Into<String>) -> Self {
-        Self { what, grade: Grade::Fine, found: found.into(), hint: String::new() }
+    fn fine(check: &'static str, message: impl Into<String>) -> Self {
+        Self { what: check, grade: Grade::Fine, found: message.into(), hint: String::new() }
     }
 
-    fn poor(what: &'static str, found: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { what, grade: Grade::Poor, found: found.into(), hint: hint.into() }
+    fn poor(check: &'static str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { what: check, grade: Grade::Poor, found: message.into(), hint: hint.into() }
     }
 
-    fn bad(what: &'static str, found: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { what, grade: Grade::Bad, found: found.into(), hint: hint.into() }
+    fn bad(check: &'static str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { what: check, grade: Grade::Bad, found: message.into(), hint: hint.into() }
     }
 
-    fn unseen(what: &'static str, found: impl Into<String>) -> Self {
+    fn unseen(check: &'static str, message: impl Into<String>) -> Self {
         let hint = "run it again as root".to_owned();
-        Self { what, grade: Grade::Unseen, found: found.into(), hint }
+        Self { what: check, grade: Grade::Unseen, found: message.into(), hint }
     }
 }
 
@@ -114,25 +114,25 @@ fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
 }
 
 fn document(findings: &[Finding]) -> String {
-    let all: Vec<_> = findings
+    let entries: Vec<_> = findings
         .iter()
-        .map(|one| json!({ "Check": one.what, "Grade": one.grade.word(), "Message": one.found, "Hint": one.hint }))
+        .map(|finding| json!({ "Check": finding.what, "Grade": finding.grade.word(), "Message": finding.found, "Hint": finding.hint }))
         .collect();
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
-    format!("{}\n", json!({ "Healthy": !is_bad, "Findings": all }))
+    format!("{}\n", json!({ "Healthy": !is_bad, "Findings": entries }))
 }
 
 fn screen(mut page: Page, findings: &[Finding]) -> Page {
-    for one in findings {
-        let (mark, tone) = match one.grade {
+    for finding in findings {
+        let (mark, tone) = match finding.grade {
             Grade::Fine => ("  ", Tone::Plain),
             Grade::Poor => ("! ", Tone::Warning),
             Grade::Bad => ("!!", Tone::Bad),
             Grade::Unseen => ("? ", Tone::Faint),
         };
-        page.entry(tone, &format!("{mark} {:<14} ", one.what), &one.found);
-        if !one.hint.is_empty() {
-            page.entry(Tone::Plain, &format!("   {:<14} ", ""), &one.hint);
+        page.entry(tone, &format!("{mark} {:<14} ", finding.what), &finding.found);
+        if !finding.hint.is_empty() {
+            page.entry(Tone::Plain, &format!("   {:<14} ", ""), &finding.hint);
         }
     }
     page

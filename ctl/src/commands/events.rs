@@ -35,7 +35,7 @@ pub(crate) enum EventsError {
 
 /// Prints events until the requested range ends, or indefinitely when following.
 pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure> {
-    let wanted = EventFilter::parse(&args.filters)?;
+    let filter = EventFilter::parse(&args.filters)?;
     let span = Span::of(args, clock::now_ns());
     let format = LineFormat::parse(args.format.as_deref())?;
     let client = Client::connect(host).await?;
@@ -43,14 +43,14 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     if newest.is_some_and(|newest| span.after >= Some(newest)) {
         return Ok(());
     }
-    let found = client
+    let response = client
         .events(span.after, args.no_follow, span.until)
         .await
         .map_err(explain_out_of_range)?;
-    if let Some(text) = span.missing(found.forgotten_until) {
+    if let Some(text) = span.missing(response.forgotten_until) {
         out::error_line(text);
     }
-    let mut events = found.stream;
+    let mut events = response.stream;
     // Track the index to resume from if the stream closes. Index 0 means "from the oldest event",
     // so it is not a real position.
     let mut last = span.after.filter(|after| *after > 0);
@@ -74,7 +74,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         // If the stream closes now, the user must resume from the previous index, because several
         // events can share an index and some of them may not have arrived yet.
         last = Some(event.index.saturating_sub(1));
-        if span.has_begun(event.at) && wanted.accepts(&event) {
+        if span.has_begun(event.at) && filter.accepts(&event) {
             out::line(render_event(&format, &event)?)?;
         }
     }
@@ -101,12 +101,12 @@ impl Span {
         Self { after, since, until }
     }
 
-    fn has_begun(&self, at: i64) -> bool {
-        self.since.is_none_or(|since| at >= since)
+    fn has_begun(&self, timestamp: i64) -> bool {
+        self.since.is_none_or(|since| timestamp >= since)
     }
 
-    fn is_over(&self, at: i64) -> bool {
-        self.until.is_some_and(|until| at > until)
+    fn is_over(&self, timestamp: i64) -> bool {
+        self.until.is_some_and(|until| timestamp > until)
     }
 
     /// Returns a warning if events in this range have been discarded.
@@ -145,21 +145,21 @@ struct EventFilter {
 
 impl EventFilter {
     fn parse(filters: &[(String, String)]) -> Result<Self, EventsError> {
-        let mut wanted = Self::default();
+        let mut filter = Self::default();
         for (key, value) in filters {
-            let (values, known) = match key.as_str() {
-                "type" => (&mut wanted.kinds, KINDS),
-                "event" => (&mut wanted.actions, ACTIONS),
+            let (values, allowed) = match key.as_str() {
+                "type" => (&mut filter.kinds, KINDS),
+                "event" => (&mut filter.actions, ACTIONS),
                 _ => return Err(EventsError::UnknownFilter(key.clone())),
             };
-            if !known.contains(&value.as_str()) {
+            if !allowed.contains(&value.as_str()) {
                 let key = key.clone();
                 let value = value.clone();
-                return Err(EventsError::UnknownValue { key, value, known });
+                return Err(EventsError::UnknownValue { key, value, known: allowed });
             }
             values.push(value.clone());
         }
-        Ok(wanted)
+        Ok(filter)
     }
 
     fn accepts(&self, event: &Event) -> bool {
@@ -188,12 +188,12 @@ fn attributes(event: &Event) -> Labels {
 }
 
 fn plain(event: &Event) -> String {
-    let Event { at, kind, action, id, .. } = event;
+    let Event { at: timestamp, kind, action, id, .. } = event;
     let attributes: Vec<_> =
         attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let at = human::rfc3339_fixed(*at);
+    let timestamp = human::rfc3339_fixed(*timestamp);
     let attributes = attributes.join(", ");
-    out::printable(&format!("{at} {kind} {action} {id} ({attributes})"))
+    out::printable(&format!("{timestamp} {kind} {action} {id} ({attributes})"))
 }
 
 fn fields(event: &Event, [scope, time, nanos, index]: [&str; 4]) -> Value {
@@ -230,13 +230,13 @@ mod tests {
         let hour = 3_600_000_000_000;
         let now = 1_795_206_672_000_000_000;
         let span = Span { after: Some(0), since: Some(now - hour), until: Some(now) };
-        for (at, has_begun, is_over) in [
+        for (timestamp, has_begun, is_over) in [
             (now - hour - 1, false, false),
             (now - hour, true, false),
             (now, true, false),
             (now + 1, true, true),
         ] {
-            assert_eq!((span.has_begun(at), span.is_over(at)), (has_begun, is_over), "{at}");
+            assert_eq!((span.has_begun(timestamp), span.is_over(timestamp)), (has_begun, is_over), "{timestamp}");
         }
         assert_eq!(span.missing(now - hour - 1), None);
         let text = "This manager has discarded events up to 2026-11-20T20:31:12Z. For older history, run: coffer audit --changes";

@@ -52,8 +52,8 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut names = args.names;
     if names.is_empty() {
-        let listed = client.list_secrets(Class::Secret, args.filters).await?;
-        names = super::read::current_versions(&listed);
+        let secrets = client.list_secrets(Class::Secret, args.filters).await?;
+        names = super::read::current_versions(&secrets);
     }
     if names.is_empty() {
         return Err(ExportError::Nothing.into());
@@ -76,24 +76,24 @@ async fn seal(
     recipients: &[x25519::Recipient],
     file: &File,
 ) -> Result<(), Failure> {
-    let recipients = recipients.iter().map(|one| -> &dyn Recipient { one });
+    let recipients = recipients.iter().map(|recipient| -> &dyn Recipient { recipient });
     let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
-    let mut done = BTreeSet::new();
+    let mut exported = BTreeSet::new();
     let mut has_objects = false;
-    while let Some(rest) = names.get(done.len()..).filter(|rest| !rest.is_empty()) {
-        for read in client.read_batch(rest).await? {
-            if !done.insert(read.name.folded()) {
-                return Err(ExportError::Twice(read.name.as_str().to_owned()).into());
+    while let Some(rest) = names.get(exported.len()..).filter(|rest| !rest.is_empty()) {
+        for secret in client.read_batch(rest).await? {
+            if !exported.insert(secret.name.folded()) {
+                return Err(ExportError::Twice(secret.name.as_str().to_owned()).into());
             }
-            has_objects |= read.is_object;
-            append(&mut archive, &read)?;
+            has_objects |= secret.is_object;
+            append(&mut archive, &secret)?;
         }
     }
     archive.write_all(&[0; 2 * BLOCK_BYTES])?;
     archive.finish()?;
-    for name in &done {
+    for name in &exported {
         let folder = Folded::of(&format!("{name}/"));
-        if done.range(&folder..).next().is_some_and(|next| next.starts_with(&folder)) {
+        if exported.range(&folder..).next().is_some_and(|next| next.starts_with(&folder)) {
             out::error_line(format_args!(
                 "{name} is both a secret and a folder, so extract it separately with 'tar -xO --no-recursion'"
             ));
@@ -109,8 +109,8 @@ async fn seal(
 
 /// Appends one secret to the archive. This avoids `tar::Builder`, which copies values into its own
 /// buffer and writes the end-of-archive marker on drop, making a failed export look complete.
-fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
-    let name = read.name.as_str();
+fn append(archive: &mut impl Write, secret: &ReadSecret) -> io::Result<()> {
+    let name = secret.name.as_str();
     if name.len() > HEADER_NAME_BYTES {
         append_entry(
             archive,
@@ -119,7 +119,7 @@ fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
             format!("{name}\0").as_bytes(),
         )?;
     }
-    append_entry(archive, tar::EntryType::Regular, name, read.value.expose())
+    append_entry(archive, tar::EntryType::Regular, name, secret.value.expose())
 }
 
 fn append_entry(
@@ -162,8 +162,8 @@ mod tests {
                 .unwrap();
         }
         let mut archive = tar::Archive::new(bytes.as_slice());
-        let found =
+        let paths =
             archive.entries().unwrap().map(|entry| entry.unwrap().path_bytes().into_owned());
-        assert!(found.eq(names.map(String::into_bytes)));
+        assert!(paths.eq(names.map(String::into_bytes)));
     }
 }

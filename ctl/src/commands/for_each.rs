@@ -25,13 +25,13 @@ pub(super) async fn find<T>(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<T, CallError>,
 ) -> (Vec<T>, Vec<CallError>) {
-    let mut found = Vec::new();
+    let mut objects = Vec::new();
     let mut errors = Vec::new();
     for reference in references {
         match call(reference.as_str()).await {
-            Ok(one) => found.push(one),
+            Ok(object) => objects.push(object),
             Err(error) => errors.push(error),
         }
     }
-    (found, errors)
+    (objects, errors)
 }

@@ -23,7 +23,7 @@ pub(crate) async fn rotate(host: &Host, detach: bool) -> Result<(), Failure> {
         return Ok(out::line(describe(&status))?);
     }
     tokio::select! {
-        done = watch(&client, status) => done,
+        result = watch(&client, status) => result,
         () = signals.next() => {
             out::error_line("Operation continuing in background, even if cofferd restarts.");
             Ok(())

@@ -200,12 +200,12 @@ pub(crate) async fn unlock(host: &Host) -> Result<(), Failure> {
 
 /// Reads the unlock key and unlocks the manager.
 pub(crate) async fn open(client: &Client) -> Result<(), Failure> {
-    let typed = if std::io::stdin().is_terminal() {
+    let input = if std::io::stdin().is_terminal() {
         prompt::ask_once("Enter unlock key: ").map_err(ReadError::from)?
     } else {
         one_line(std::io::stdin())?
     };
-    let text = std::str::from_utf8(&typed).map_err(|_| LockError::Text)?;
+    let text = std::str::from_utf8(&input).map_err(|_| LockError::Text)?;
     Ok(client.unlock(text.trim()).await?)
 }
 

@@ -59,15 +59,15 @@ enum LoginError {
 }
 
 /// Logs in with a login line, or renews the current context's login.
-pub(crate) async fn login(choice: &HostSelection, mut args: LoginArgs) -> Result<(), Failure> {
-    let Some(typed) = args.line.take().map(Zeroizing::new) else {
-        let host = choice.host()?;
-        let known = host.context().ok_or(LoginError::Local)?.clone();
-        let root = RootDigest::of(&known.root);
-        return create_session(known, root, &args, "").await.map(drop);
+pub(crate) async fn login(selection: &HostSelection, mut args: LoginArgs) -> Result<(), Failure> {
+    let Some(argument) = args.line.take().map(Zeroizing::new) else {
+        let host = selection.host()?;
+        let context = host.context().ok_or(LoginError::Local)?.clone();
+        let root = RootDigest::of(&context.root);
+        return create_session(context, root, &args, "").await.map(drop);
     };
-    let line = read_line(&typed)?;
-    let name = args.name.as_deref().or_else(|| choice.context_flag());
+    let line = read_line(&argument)?;
+    let name = args.name.as_deref().or_else(|| selection.context_flag());
     let code = line.code.as_ref().map(code_text).unwrap_or_default();
     let name = create_session(context_for(&line, name)?, line.root, &args, &code).await?;
     context::set_current(Some(&name))?;
@@ -83,9 +83,9 @@ pub(crate) async fn login(choice: &HostSelection, mut args: LoginArgs) -> Result
     Ok(())
 }
 
-fn read_line(typed: &str) -> Result<LoginLine, Failure> {
-    if typed != "-" {
-        return Ok(LoginLine::parse(typed)?);
+fn read_line(argument: &str) -> Result<LoginLine, Failure> {
+    if argument != "-" {
+        return Ok(LoginLine::parse(argument)?);
     }
     let bytes = if io::stdin().is_terminal() {
         prompt::ask_once("Login line (hidden): ")?
@@ -97,17 +97,17 @@ fn read_line(typed: &str) -> Result<LoginLine, Failure> {
 
 /// Builds a context from a login line, with the line's address as its only address. An existing
 /// context with a different API root is replaced only if the user named that context explicitly.
-fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure> {
-    let all: Vec<_> = context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
-    let same = all.iter().find(|known| RootDigest::of(&known.root) == line.root);
-    let at_addr = || all.iter().find(|known| known.addrs.contains(&line.addr));
-    let name = match (named, same.or_else(at_addr)) {
+fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context, Failure> {
+    let contexts: Vec<_> = context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
+    let same_root = contexts.iter().find(|context| RootDigest::of(&context.root) == line.root);
+    let find_by_addr = || contexts.iter().find(|context| context.addrs.contains(&line.addr));
+    let name = match (explicit_name, same_root.or_else(find_by_addr)) {
         (Some(name), _) => ContextName::parse(name)?,
-        (None, Some(known)) => known.name.clone(),
+        (None, Some(existing)) => existing.name.clone(),
         (None, None) => default_name(&line.addr)?,
     };
-    let known = all.iter().find(|known| known.name == name);
-    if named.is_none() && same.is_none() && known.is_some() {
+    let existing = contexts.iter().find(|existing| existing.name == name);
+    if explicit_name.is_none() && same_root.is_none() && existing.is_some() {
         return Err(LoginError::Taken(name.as_str().to_owned()).into());
     }
     Ok(Context {
@@ -115,8 +115,8 @@ fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure
         addrs: vec![line.addr.clone()],
         root: String::new(),
         identity: String::new(),
-        ssh_key: known.map(|known| known.ssh_key.clone()).unwrap_or_default(),
-        provider: known.and_then(|known| known.provider.clone()),
+        ssh_key: existing.map(|existing| existing.ssh_key.clone()).unwrap_or_default(),
+        provider: existing.and_then(|existing| existing.provider.clone()),
         session_until: 0,
     })
 }
@@ -134,16 +134,16 @@ async fn create_session(
     args: &LoginArgs,
     code: &str,
 ) -> Result<ContextName, Failure> {
-    let way = login_method(args, &context, !code.is_empty())?;
+    let method = login_method(args, &context, !code.is_empty())?;
     context.provider = None;
-    context.ssh_key = match way {
+    context.ssh_key = match method {
         LoginMethod::Ssh => ssh_key(&context, args.key.as_deref())?,
         LoginMethod::Oidc(_) | LoginMethod::Program(_) => PathBuf::new(),
     };
     // Create the directories first, so that a failure does not waste a one-time invitation.
     session::create_folder(&context.name)?;
     context::create_folder()?;
-    let (session, ManagerResponse { answer, addr, root }) = match way {
+    let (session, ManagerResponse { answer: response, addr, root }) = match method {
         LoginMethod::Ssh => Box::pin(by_ssh(&context, root, code)).await?,
         LoginMethod::Oidc(name) => {
             context.provider = Some(name);
@@ -154,14 +154,14 @@ async fn create_session(
         }
     };
     let context = Context {
-        addrs: addrs(addr, &context.addrs, answer.other_addrs),
+        addrs: addrs(addr, &context.addrs, response.other_addrs),
         root,
-        identity: answer.identity,
-        session_until: answer.session_until,
+        identity: response.identity,
+        session_until: response.session_until,
         ..context
     };
     context.store()?;
-    session.store(&context.name, &answer.docker_ca)?;
+    session.store(&context.name, &response.docker_ca)?;
     out::line(format_args!(
         "Logged in to {} as {}, until {}.",
         context.name.as_str(),
@@ -179,8 +179,8 @@ fn login_method(
     context: &Context,
     is_invited: bool,
 ) -> Result<LoginMethod, Failure> {
-    if let Some(typed) = Credential::from_args(args)? {
-        return Ok(LoginMethod::Program(typed));
+    if let Some(credential) = Credential::from_args(args)? {
+        return Ok(LoginMethod::Program(credential));
     }
     if args.identity.is_some() {
         return Ok(LoginMethod::Program(
@@ -198,14 +198,14 @@ fn login_method(
 async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
     let login_client = LoginClient { context, root, session: &session };
-    let ManagerResponse { answer: asked, addr, .. } = login_client.challenge(None).await?;
-    let message = coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
+    let ManagerResponse { answer: challenge, addr, .. } = login_client.challenge(None).await?;
+    let message = coffer_pki::login::message(&challenge.cluster_id, &challenge.challenge, &digest);
     let ssh_signature = ssh::sign(&context.ssh_key, &message)?;
     let code = code.to_owned();
     let request =
-        LoginRequest { challenge: asked.challenge, ssh_signature, code, ..LoginRequest::default() };
-    let answered = login_client.log_in(Some(addr), request).await;
-    Ok((session, answered.map_err(|error| refused(error, &context.ssh_key))?))
+        LoginRequest { challenge: challenge.challenge, ssh_signature, code, ..LoginRequest::default() };
+    let result = login_client.log_in(Some(addr), request).await;
+    Ok((session, result.map_err(|error| refused(error, &context.ssh_key))?))
 }
 
 /// Logs in with OIDC, and records the provider's name in the context.
@@ -217,15 +217,15 @@ async fn by_oidc(
 ) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
     let login_client = LoginClient { context, root, session: &session };
-    let asked = login_client.challenge(context.provider.clone()).await?;
-    let issuer = asked.answer.provider.ok_or(LoginError::NoOidc)?;
+    let challenge = login_client.challenge(context.provider.clone()).await?;
+    let issuer = challenge.answer.provider.ok_or(LoginError::NoOidc)?;
     let jwt = oidc::id_token(&issuer, &digest, port).await?;
     let code = code.to_owned();
     let provider = Some(issuer.name);
     let request = LoginRequest { jwt, provider: provider.clone(), code, ..LoginRequest::default() };
-    let answered = login_client.log_in(Some(asked.addr), request).await?;
+    let response = login_client.log_in(Some(challenge.addr), request).await?;
     context.provider = provider;
-    Ok((session, answered))
+    Ok((session, response))
 }
 
 /// Logs in with machine credentials. Each attempt uses a new session key, because an earlier
@@ -236,35 +236,35 @@ async fn as_program(
     credential: &Credential,
     args: &LoginArgs,
 ) -> Result<NewSession, Failure> {
-    let mut pauses = RETRY_DELAYS.into_iter();
+    let mut delays = RETRY_DELAYS.into_iter();
     loop {
         let (session, _) = Session::generate()?;
         let login_client = LoginClient { context, root, session: &session };
         let identity = args.identity.as_ref().map(ToString::to_string);
         let request = LoginRequest { identity, ..credential.request(&login_client).await? };
-        match (login_client.log_in(None, request).await, pauses.next()) {
+        match (login_client.log_in(None, request).await, delays.next()) {
             (
                 Err(
                     CallError::Broken { .. }
                     | CallError::Refused { refusal: RejectionKind::Unavailable, .. },
                 ),
-                Some(pause),
-            ) => tokio::time::sleep(pause).await,
-            (answered, _) => return Ok((session, answered?)),
+                Some(delay),
+            ) => tokio::time::sleep(delay).await,
+            (result, _) => return Ok((session, result?)),
         }
     }
 }
 
-fn ssh_key(context: &Context, typed: Option<&Path>) -> Result<PathBuf, Failure> {
-    if let Some(typed) = typed {
-        return Ok(ssh::existing(typed)?);
+fn ssh_key(context: &Context, path: Option<&Path>) -> Result<PathBuf, Failure> {
+    if let Some(path) = path {
+        return Ok(ssh::existing(path)?);
     }
     if !context.ssh_key.as_os_str().is_empty() {
         return Ok(ssh::existing(&context.ssh_key)?);
     }
-    let Some(public) = ssh::first_in_agent() else { return Ok(ssh::first_in_home()?) };
+    let Some(public_key) = ssh::first_in_agent() else { return Ok(ssh::first_in_home()?) };
     let file = context.name.agent_key_file()?;
-    context::write(&file, &public)?;
+    context::write(&file, &public_key)?;
     Ok(file)
 }
 
@@ -285,10 +285,10 @@ fn refused(error: CallError, key: &Path) -> Failure {
 /// Orders a context's addresses. The manager that responded comes first, because the Docker CLI
 /// uses only the first address. The cluster's current addresses come next. The previously saved
 /// addresses are kept at the end, because one of them may be the only route through a firewall.
-fn addrs(answered: String, before: &[String], others: Vec<String>) -> Vec<String> {
+fn addrs(responder: String, saved: &[String], others: Vec<String>) -> Vec<String> {
     let others = others.into_iter().filter(|addr| is_addr(addr)).take(ADDRS_MAX / 2);
-    let mut addrs = vec![answered];
-    for addr in others.chain(before.iter().cloned()) {
+    let mut addrs = vec![responder];
+    for addr in others.chain(saved.iter().cloned()) {
         if addrs.len() < ADDRS_MAX && !addrs.contains(&addr) {
             addrs.push(addr);
         }
@@ -329,8 +329,8 @@ mod tests {
 
     #[test]
     fn responding_manager_is_listed_first_without_duplicates() {
-        let all = |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
-        let others = all(&["c:1", "$(reboot):1", "b:1"]);
-        assert_eq!(addrs("b:1".to_owned(), &all(&["a:1", "b:1"]), others), ["b:1", "c:1", "a:1"]);
+        let strings = |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
+        let others = strings(&["c:1", "$(reboot):1", "b:1"]);
+        assert_eq!(addrs("b:1".to_owned(), &strings(&["a:1", "b:1"]), others), ["b:1", "c:1", "a:1"]);
     }
 }

@@ -28,27 +28,27 @@ pub(crate) fn write(directory: &Path) -> Result<(), Failure> {
 fn commands() -> Vec<Command> {
     let mut root = args::command().disable_help_subcommand(true);
     root.build();
-    let mut all = Vec::new();
-    let mut open = vec![root];
-    while let Some(command) = open.pop() {
-        open.extend(command.get_subcommands().filter(|inner| !inner.is_hide_set()).cloned());
-        all.push(command);
+    let mut commands = Vec::new();
+    let mut pending = vec![root];
+    while let Some(command) = pending.pop() {
+        pending.extend(command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned());
+        commands.push(command);
     }
-    all
+    commands
 }
 
 fn page(command: Command) -> io::Result<Vec<u8>> {
-    let mut end = Roff::new();
+    let mut footer = Roff::new();
     // Render the examples here, because `clap_mangen` would join their lines into one paragraph.
     if let Some(examples) = command.get_after_help() {
-        end.control("SH", ["NOTES"]).control("nf", []).text([roman(examples.to_string())]);
-        end.control("fi", []);
+        footer.control("SH", ["NOTES"]).control("nf", []).text([roman(examples.to_string())]);
+        footer.control("fi", []);
     }
-    end.control("SH", ["SEE ALSO"]).text([roman("coffer(1), cofferd(8)")]);
+    footer.control("SH", ["SEE ALSO"]).text([roman("coffer(1), cofferd(8)")]);
     let mut text = Vec::from(MARK);
     let man = Man::new(command.after_help(Resettable::Reset));
     man.source(concat!("Coffer ", env!("CARGO_PKG_VERSION"))).render(&mut text)?;
-    end.to_writer(&mut text)?;
+    footer.to_writer(&mut text)?;
     Ok(text)
 }
 
@@ -60,11 +60,11 @@ mod tests {
 
     #[test]
     fn every_visible_command_has_a_man_page() {
-        let named = |command: Command| {
+        let render = |command: Command| {
             let name = Man::new(command.clone()).get_filename();
             (name, String::from_utf8(page(command).unwrap()).unwrap())
         };
-        let pages: BTreeMap<_, _> = commands().into_iter().map(named).collect();
+        let pages: BTreeMap<_, _> = commands().into_iter().map(render).collect();
         for hidden in ["coffer-complete.1", "coffer-man.1", "coffer-help.1"] {
             assert!(!pages.contains_key(hidden), "{hidden}");
         }
@@ -80,7 +80,7 @@ mod tests {
         ] {
             assert!(pages[page].contains(expected), "{expected:?} is not in:\n{}", pages[page]);
         }
-        let refused = "\\-\\-endpoint\\-mode";
-        assert!(!pages["coffer-service-update.1"].contains(refused), "hidden flags are shown");
+        let hidden_flag = "\\-\\-endpoint\\-mode";
+        assert!(!pages["coffer-service-update.1"].contains(hidden_flag), "hidden flags are shown");
     }
 }

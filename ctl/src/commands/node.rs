@@ -66,14 +66,14 @@ fn manager_status(node: &Node) -> String {
 
 fn row(node: Node, self_id: &str) -> Row {
     let is_self = node.id == self_id;
-    let silence = if node.engine_silent_since == 0 { "" } else { " (Docker not responding)" };
+    let suffix = if node.engine_silent_since == 0 { "" } else { " (Docker not responding)" };
     let cells = vec![
         node.id.clone(),
         node.hostname.clone(),
         capitalized(node.state().word()),
         capitalized(node.availability().word()),
         manager_status(&node),
-        node.engine_version + silence,
+        node.engine_version + suffix,
         is_self.to_string(),
         (!node.unconfirmed).to_string(),
     ];
@@ -98,15 +98,15 @@ pub(crate) async fn inspect(
     format: Option<&str>,
     references: &[String],
 ) -> Result<(), Failure> {
-    let shape = InspectFormat::parse(format)?;
+    let format = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
-    let (found, errors) =
+    let (nodes, errors) =
         for_each::find(references, async |reference| client.inspect_node(reference).await).await;
     out::text(if is_pretty {
-        let texts = found.iter().map(|node| pretty::text(node, clock::now_ns()));
+        let texts = nodes.iter().map(|node| pretty::text(node, clock::now_ns()));
         texts.collect::<Vec<_>>().join("\n")
     } else {
-        shape.render(found.iter().map(document).collect())?
+        format.render(nodes.iter().map(document).collect())?
     })?;
     exit::all(errors)
 }
@@ -160,10 +160,10 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
     let role = |word: String| NodeRole::from_word(&word).ok_or(NodeError::Role(word));
     let role = args.role.map(role).transpose()?.map(Into::into);
     let mut label_add = Labels::new();
-    for typed in args.label_add {
-        let (key, value) = typed.split_once('=').unwrap_or((&typed, ""));
+    for label in args.label_add {
+        let (key, value) = label.split_once('=').unwrap_or((&label, ""));
         if key.is_empty() {
-            return Err(NodeError::Label(typed).into());
+            return Err(NodeError::Label(label).into());
         }
         label_add.insert(key.to_owned(), value.to_owned());
     }
@@ -187,8 +187,8 @@ pub(crate) async fn confirm(host: &Host, references: &[String]) -> Result<(), Fa
         let node = client.inspect_node(reference).await?;
         client.confirm_node(&node).await?;
         let labels = node.engine_labels.iter().map(|(key, value)| format!("{key}={value}"));
-        let known: Vec<_> = std::iter::once(node.hostname.clone()).chain(labels).collect();
-        out::progress(format_args!("Node {} is confirmed as {}.", node.id, known.join(", ")))?;
+        let details: Vec<_> = std::iter::once(node.hostname.clone()).chain(labels).collect();
+        out::progress(format_args!("Node {} is confirmed as {}.", node.id, details.join(", ")))?;
     }
     Ok(())
 }
@@ -201,10 +201,10 @@ pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Fail
     if quiet {
         return Ok(out::line(token)?);
     }
-    let lasts = i64::try_from(ttl).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
-    let lasts = human::duration(lasts).to_lowercase();
+    let lifetime = i64::try_from(ttl).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
+    let lifetime = human::duration(lifetime).to_lowercase();
     out::line(format_args!(
-        "Node {id} can rejoin automatically for {lasts}, using its existing files."
+        "Node {id} can rejoin automatically for {lifetime}, using its existing files."
     ))?;
     // Managers do not get a token.
     if !token.is_empty() {

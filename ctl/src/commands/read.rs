@@ -57,16 +57,16 @@ struct Variable {
 /// Writes a secret's value to a file or standard output. The check for a terminal happens before
 /// the value is fetched, so that a rejected command is not recorded as a read in the audit log.
 pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failure> {
-    let is_screen = args.output.is_none() && io::stdout().is_terminal();
-    if is_screen && !args.show {
+    let is_terminal = args.output.is_none() && io::stdout().is_terminal();
+    if is_terminal && !args.show {
         return Err(DeliveryError::Terminal.into());
     }
-    let mut read = Client::connect(host).await?.read_secret(&args.secret).await?;
-    select(&mut read, args.field.as_ref())?;
-    let value = read.value.expose();
+    let mut secret = Client::connect(host).await?.read_secret(&args.secret).await?;
+    select(&mut secret, args.field.as_ref())?;
+    let value = secret.value.expose();
     match &args.output {
         Some(file) => Ok(private_file::replace(file, value)?),
-        None if is_screen => {
+        None if is_terminal => {
             let text =
                 str::from_utf8(value).map_err(|_| DeliveryError::NotText(args.secret.clone()))?;
             Ok(out::line(text.strip_suffix('\n').unwrap_or(text))?)
@@ -79,26 +79,26 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
 /// failure.
 pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     let (variables, secrets): (Vec<_>, Vec<_>) = args.variables.into_iter().unzip();
-    let is_twice = |one| variables.iter().filter(|other| *other == one).count() > 1;
-    if let Some(twice) = variables.iter().find(|one| is_twice(*one)) {
-        return Err(DeliveryError::Twice(twice.as_str().to_owned()).into());
+    let is_duplicate = |name| variables.iter().filter(|other| *other == name).count() > 1;
+    if let Some(duplicate) = variables.iter().find(|name| is_duplicate(*name)) {
+        return Err(DeliveryError::Twice(duplicate.as_str().to_owned()).into());
     }
     let (secrets, fields): (Vec<_>, Vec<_>) =
-        secrets.iter().map(|typed| parse_selection(typed)).collect::<Result<_, _>>()?;
+        secrets.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
     let client = Client::connect(host).await?;
-    let mut all = Vec::new();
+    let mut env = Vec::new();
     for names in &args.prefixes {
-        all.extend(prefix::variables(&client, names).await?);
+        env.extend(prefix::variables(&client, names).await?);
     }
     let values = client.read_all(&secrets).await?;
-    for ((name, mut read), field) in variables.into_iter().zip(values).zip(&fields) {
-        select(&mut read, field.as_ref())?;
-        all.push(Variable { name, source: read.name.to_string(), value: read.value });
+    for ((name, mut secret), field) in variables.into_iter().zip(values).zip(&fields) {
+        select(&mut secret, field.as_ref())?;
+        env.push(Variable { name, source: secret.name.to_string(), value: secret.value });
     }
-    let (program, words) = args.command.split_first().expect("a command is required");
+    let (program, arguments) = args.command.split_first().expect("a command is required");
     let mut command = Command::new(program);
-    set_variables(&mut command, &all)?;
-    let error = command.args(words).exec();
+    set_variables(&mut command, &env)?;
+    let error = command.args(arguments).exec();
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let failure =
         Failure::new(format_args!("cannot run {}: {}", program.display(), os_error(&error)));
@@ -106,8 +106,8 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
 }
 
 /// Returns a reference to the current version of each secret, and warns about those without one.
-pub(super) fn current_versions(listed: &[v1::Value]) -> Vec<String> {
-    let (skipped, readable): (Vec<_>, Vec<_>) = listed.iter().partition(|one| one.is_unreadable);
+pub(super) fn current_versions(secrets: &[v1::Value]) -> Vec<String> {
+    let (skipped, readable): (Vec<_>, Vec<_>) = secrets.iter().partition(|secret| secret.is_unreadable);
     for secret in skipped {
         out::error_line(format_args!(
             "skipping {}, which has no current value",
@@ -132,16 +132,16 @@ fn set_variables(command: &mut Command, variables: &[Variable]) -> Result<(), De
 }
 
 /// Parses `SECRET[@VERSION][,field=FIELD]`.
-fn parse_selection(typed: &str) -> Result<(String, Option<FieldName>), FieldsError> {
-    let (secret, field) = grant::split_field(typed);
+fn parse_selection(selection: &str) -> Result<(String, Option<FieldName>), FieldsError> {
+    let (secret, field) = grant::split_field(selection);
     Ok((secret.to_owned(), field.map(FieldName::parse).transpose()?))
 }
 
 /// Replaces the value with one of its fields, if a field is given.
-fn select(read: &mut ReadSecret, field: Option<&FieldName>) -> Result<(), DeliveryError> {
+fn select(secret: &mut ReadSecret, field: Option<&FieldName>) -> Result<(), DeliveryError> {
     let Some(field) = field else { return Ok(()) };
-    let object = read.is_object.then(|| read.value.expose()).ok_or(FieldsError::Raw);
+    let object = secret.is_object.then(|| secret.value.expose()).ok_or(FieldsError::Raw);
     let value = object.and_then(|object| fields::select_in(object, field));
-    read.value = value.map_err(|error| DeliveryError::Field(read.name.to_string(), error))?.into();
+    secret.value = value.map_err(|error| DeliveryError::Field(secret.name.to_string(), error))?.into();
     Ok(())
 }

@@ -91,7 +91,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         (None, Some(_)) => return Err(RootError::NoCertificate.into()),
         (Some(certificate), Some(key)) => (read_certificate(certificate)?, Some(read(key)?)),
     };
-    let wanted = RootRotationOptions {
+    let options = RootRotationOptions {
         certificate,
         key,
         lifetime_secs: args.cert_expiry,
@@ -100,7 +100,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         external,
     };
     let client = Client::connect(host).await?;
-    for name in client.rotate_root(wanted).await? {
+    for name in client.rotate_root(options).await? {
         out::error_line(format_args!(
             "Manager {name} was unreachable and has been demoted, so that the other managers can rotate their peer keys."
         ));
@@ -110,7 +110,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
 
 /// Returns the URLs of the external CAs.
 fn urls(external: &[ExternalCa]) -> Result<Vec<String>, RootError> {
-    let urls: Option<Vec<_>> = external.iter().map(|one| one.url.clone()).collect();
+    let urls: Option<Vec<_>> = external.iter().map(|ca| ca.url.clone()).collect();
     urls.ok_or(RootError::NoneAmongOthers)
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn external_root(
     external: &[ExternalCa],
 ) -> Result<Option<RootRotationOptions>, Failure> {
     let urls = urls(external)?;
-    let files: Vec<_> = external.iter().filter_map(|one| one.certificate.as_deref()).collect();
+    let files: Vec<_> = external.iter().filter_map(|ca| ca.certificate.as_deref()).collect();
     match (urls.is_empty(), files.as_slice()) {
         (true, _) => Ok(None),
         (false, [file]) => Ok(Some(RootRotationOptions {
@@ -136,8 +136,8 @@ pub(crate) fn external_root(
 }
 
 /// Rotates the root CA and waits for the rotation to finish.
-pub(crate) async fn change_to(client: &Client, wanted: RootRotationOptions) -> Result<(), Failure> {
-    client.rotate_root(wanted).await?;
+pub(crate) async fn change_to(client: &Client, options: RootRotationOptions) -> Result<(), Failure> {
+    client.rotate_root(options).await?;
     watch(client, true).await
 }
 
@@ -149,7 +149,7 @@ pub(crate) async fn sign_by(client: &Client, external: &[ExternalCa]) -> Result<
         external => external,
     };
     let root = client.root().await?;
-    for file in external.iter().filter_map(|one| one.certificate.as_deref()) {
+    for file in external.iter().filter_map(|ca| ca.certificate.as_deref()) {
         if read_certificate(file)?.trim() != root.trim() {
             return Err(RootError::OtherRoot.into());
         }
@@ -174,7 +174,7 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
     }
     let mut signals = Signals::listen().map_err(Failure::startup)?;
     tokio::select! {
-        watched = watch(client, quiet) => watched,
+        result = watch(client, quiet) => result,
         () = signals.next() => {
             out::error_line(
                 "Operation continuing in background.\nUse `coffer cluster ca --status` to check progress, or `coffer cluster ca --abort` to abort.",
@@ -214,10 +214,10 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
             "Manager {node} is down: its disk may still contain the old root key until it reconnects."
         ));
     }
-    let backups = match Some(status.backup_at).filter(|at| *at > 0) {
-        Some(at) => format!(
+    let backups = match Some(status.backup_at).filter(|backup_at| *backup_at > 0) {
+        Some(backup_at) => format!(
             "Backups taken up to at least {} also contain the old root key. Take new backups and destroy the old ones.",
-            human::rfc3339(at)
+            human::rfc3339(backup_at)
         ),
         None => "Earlier backups also contain the old root key.".to_owned(),
     };

@@ -37,8 +37,8 @@ impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
         match error {
             RunError::Ended(code) => Self::silent(code),
-            RunError::NotStarted(why, code) => {
-                Self::new(format_args!("the command was not started: {why}")).with_code(code)
+            RunError::NotStarted(reason, code) => {
+                Self::new(format_args!("the command was not started: {reason}")).with_code(code)
             }
             RunError::ServiceRemoved => Self::new("the command's service was removed"),
         }
@@ -81,10 +81,10 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     } else {
         Box::pin(name::create_service(host, &client, spec)).await?
     };
-    let ended = Box::pin(supervise(&client, &id, &mut signals)).await;
+    let exit_code = Box::pin(supervise(&client, &id, &mut signals)).await;
     // Remove the service regardless of the outcome.
     let removed = client.remove_service(&id).await;
-    match ended? {
+    match exit_code? {
         0 => Ok(removed?),
         code => Err(RunError::Ended(code).into()),
     }
@@ -95,7 +95,7 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
     let mut lines = client.logs(id, true, None, 0).await?;
     let mut changes = client.watch_service(id).await?;
     let mut printed_lines = 0;
-    let mut obstacle = String::new();
+    let mut blocker = String::new();
     let mut is_stopped = false;
     loop {
         tokio::select! {
@@ -113,8 +113,8 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
                 }
                 is_stopped = true;
                 let service = client.inspect_service(id).await?;
-                let none = ServiceSpec { replicas: 0, ..service.spec.clone() };
-                client.update_service(&service, &none).await?;
+                let scaled_down = ServiceSpec { replicas: 0, ..service.spec.clone() };
+                client.update_service(&service, &scaled_down).await?;
             }
             changed = changes.changed() => {
                 let (service, tasks) = changed?;
@@ -123,7 +123,7 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
                     return Ok(code);
                 }
                 if tasks.is_empty() {
-                    report_obstacle(service.obstacle, &mut obstacle);
+                    report_obstacle(service.obstacle, &mut blocker);
                 }
             }
         }
@@ -131,9 +131,9 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
 }
 
 /// Prints the reason that the task is pending, whenever it changes.
-fn report_obstacle(now: String, reported: &mut String) {
-    if now != *reported {
-        *reported = now;
+fn report_obstacle(reason: String, reported: &mut String) {
+    if reason != *reported {
+        *reported = reason;
         if !reported.is_empty() {
             out::error_line(format_args!("waiting: {reported}"));
         }
@@ -171,9 +171,9 @@ async fn drain_output(
     mut printed_lines: usize,
     is_stopped: bool,
 ) -> Result<(), Failure> {
-    let mut all = client.logs(id, false, None, 0).await?;
+    let mut full_log = client.logs(id, false, None, 0).await?;
     let mut count = 0;
-    while all.next().await?.is_some() {
+    while full_log.next().await?.is_some() {
         count += 1;
     }
     loop {
@@ -213,7 +213,7 @@ mod tests {
             is_outdated: false,
             ..Task::default()
         };
-        let not_started = |why: &str, code| Err(RunError::NotStarted(why.to_owned(), code));
+        let not_started = |reason: &str, code| Err(RunError::NotStarted(reason.to_owned(), code));
         for (tasks, is_stopped, expected) in [
             (vec![], false, Ok(None)),
             (vec![], true, Ok(Some(130))),

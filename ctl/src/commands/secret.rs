@@ -104,8 +104,8 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             versions::list(host, class, &ListArgs { quiet, format }, &reference).await
         }
         SharedCommand::Destroy { version, force, yes, reference } => {
-            let sure = DestroyOptions { yes: yes || force, force };
-            change::destroy(host, class, &reference, version, sure).await
+            let options = DestroyOptions { yes: yes || force, force };
+            change::destroy(host, class, &reference, version, options).await
         }
         SharedCommand::Update(args) => change::update(host, class, args).await,
     }
@@ -122,11 +122,11 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
             vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
         }
         (None, None) => {
-            let mut read = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
+            let mut values = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
             if !args.content.json {
-                newline::trim_or_warn(&mut read, args.content.trim_newline)?;
+                newline::trim_or_warn(&mut values, args.content.trim_newline)?;
             }
-            read
+            values
         }
     };
     let user = schedule.as_ref().and_then(|schedule| schedule.first_user.as_deref());
@@ -155,12 +155,12 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
 
 fn read_values(
     class: Class,
-    folder: Option<&Path>,
+    dir: Option<&Path>,
     name: String,
     file: Option<&Path>,
 ) -> Result<Vec<(String, Plaintext)>, Failure> {
-    if let Some(folder) = folder {
-        return Ok(folder::read(class, folder)?);
+    if let Some(dir) = dir {
+        return Ok(folder::read(class, dir)?);
     }
     let value = Plaintext::obtain(class, &name, file)?;
     Ok(vec![(name, value)])

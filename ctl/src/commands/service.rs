@@ -113,15 +113,15 @@ pub(crate) async fn inspect(
     format: Option<&str>,
     references: &[String],
 ) -> Result<(), Failure> {
-    let shape = InspectFormat::parse(format)?;
+    let format = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
-    let (found, errors) =
+    let (services, errors) =
         for_each::find(references, async |reference| client.inspect_service(reference).await).await;
     out::text(if is_pretty {
-        let texts = found.iter().map(|service| pretty::text(service, clock::now_ns()));
+        let texts = services.iter().map(|service| pretty::text(service, clock::now_ns()));
         texts.collect::<Vec<_>>().join("\n")
     } else {
-        shape.render(found.iter().map(|service| docker::service(service, true)).collect())?
+        format.render(services.iter().map(|service| docker::service(service, true)).collect())?
     })?;
     exit::all(errors)
 }

@@ -80,7 +80,7 @@ pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failur
 async fn stack_services(client: &Client, stack: &str) -> Result<Vec<Service>, Failure> {
     let mut services = client.list_services().await?;
     services.retain(|service| {
-        service.spec.labels.as_map().get(STACK_LABEL).is_some_and(|of| of == stack)
+        service.spec.labels.as_map().get(STACK_LABEL).is_some_and(|owner| owner == stack)
     });
     services.sort_by(|a, b| natural_order::compare(a.spec.name.as_str(), b.spec.name.as_str()));
     Ok(services)
@@ -123,8 +123,8 @@ fn variable(name: &str) -> Option<String> {
 /// Returns the first Compose file's directory, which relative paths are resolved against.
 fn folder_of(args: &ComposeArgs) -> PathBuf {
     let first = args.compose_files.first().filter(|file| *file != "-").map(Path::new);
-    let folder = first.and_then(Path::parent).unwrap_or_else(|| Path::new(""));
-    std::env::current_dir().unwrap_or_default().join(folder)
+    let dir = first.and_then(Path::parent).unwrap_or_else(|| Path::new(""));
+    std::env::current_dir().unwrap_or_default().join(dir)
 }
 
 fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
@@ -132,13 +132,13 @@ fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
         let mut text = Zeroizing::new(String::new());
         // Read one extra byte to detect oversized files.
         let bytes_max = u64::try_from(COMPOSE_BYTES_MAX + 1).unwrap_or(u64::MAX);
-        let done = if name == "-" {
+        let result = if name == "-" {
             std::io::stdin().take(bytes_max).read_to_string(&mut text)
         } else {
             let file = std::fs::File::open(name);
             file.and_then(|file| file.take(bytes_max).read_to_string(&mut text))
         };
-        match done {
+        match result {
             Ok(_) => Ok(File { name: name.clone(), text }),
             Err(error) => Err(StackError::File { file: name.clone(), reason: os_error(&error) }),
         }

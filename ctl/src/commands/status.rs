@@ -77,36 +77,36 @@ fn document(status: &StatusResponse) -> String {
     let managers: Vec<_> = status
         .managers
         .iter()
-        .map(|one| {
+        .map(|manager| {
             json!({
-                "NodeID": one.node_id, "Hostname": one.hostname, "Addr": one.addr,
-                "Leader": one.leader, "Voter": one.voter, "Matched": one.matched,
-                "SilentMs": one.silent_ms, "CertificateExpiry": one.certificate_expiry,
-                "Lag": behind(one, status), "ClockAheadMs": one.clock_ahead_ms,
-                "ClockUncertaintyMs": one.clock_uncertainty_ms,
+                "NodeID": manager.node_id, "Hostname": manager.hostname, "Addr": manager.addr,
+                "Leader": manager.leader, "Voter": manager.voter, "Matched": manager.matched,
+                "SilentMs": manager.silent_ms, "CertificateExpiry": manager.certificate_expiry,
+                "Lag": behind(manager, status), "ClockAheadMs": manager.clock_ahead_ms,
+                "ClockUncertaintyMs": manager.clock_uncertainty_ms,
             })
         })
         .collect();
     let warnings: Vec<_> = all_warnings(status)
         .iter()
-        .map(|one| json!({ "Text": one.text, "Hint": one.hint, "Urgent": one.urgent }))
+        .map(|warning| json!({ "Text": warning.text, "Hint": warning.hint, "Urgent": warning.urgent }))
         .collect();
     let healthy = is_healthy(status);
-    let one = status.backups.clone().unwrap_or_default();
+    let backups = status.backups.clone().unwrap_or_default();
     let backups = json!({
-        "IntervalSecs": one.every_secs, "Keep": one.keep, "Dir": one.dir, "Recipients": one.recipients,
-        "LastVerifiedAt": one.verified_at, "LastVerifiedNodeID": one.verified_node_id,
-        "LastVerifiedIndex": one.verified_index, "LastVerifiedBytes": one.verified_bytes,
-        "FailedAt": one.failed_at, "FailedNodeID": one.failed_node_id, "Failure": one.failure,
-        "ConsecutiveFailures": one.consecutive_failures,
+        "IntervalSecs": backups.every_secs, "Keep": backups.keep, "Dir": backups.dir, "Recipients": backups.recipients,
+        "LastVerifiedAt": backups.verified_at, "LastVerifiedNodeID": backups.verified_node_id,
+        "LastVerifiedIndex": backups.verified_index, "LastVerifiedBytes": backups.verified_bytes,
+        "FailedAt": backups.failed_at, "FailedNodeID": backups.failed_node_id, "Failure": backups.failure,
+        "ConsecutiveFailures": backups.consecutive_failures,
     });
     let controllers: Vec<_> = status
         .controllers
         .iter()
-        .map(|one| {
+        .map(|controller| {
             json!({
-                "Name": one.name, "SucceededAt": one.succeeded_at, "FailedAt": one.failed_at,
-                "Failure": one.failure, "Failures": one.failures, "NextAt": one.next_at,
+                "Name": controller.name, "SucceededAt": controller.succeeded_at, "FailedAt": controller.failed_at,
+                "Failure": controller.failure, "Failures": controller.failures, "NextAt": controller.next_at,
             })
         })
         .collect();
@@ -117,7 +117,7 @@ fn document(status: &StatusResponse) -> String {
             "KeepDeletedSecs": settings.keep_deleted_secs,
         })
     });
-    let whole = json!({
+    let document = json!({
         "Healthy": healthy, "ClusterID": status.cluster_id, "NodeID": status.node_id,
         "Version": status.version, "Term": status.term, "LeaderID": status.leader_id,
         "AppliedIndex": status.applied, "LastIndex": status.last,
@@ -130,7 +130,7 @@ fn document(status: &StatusResponse) -> String {
         "ConnectedManager": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
         "Settings": settings,
     });
-    format!("{whole}\n")
+    format!("{document}\n")
 }
 
 fn status_page(mut page: Page, status: &StatusResponse, now: u64) -> Page {
@@ -140,7 +140,7 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64) -> Page {
     if !status.locked && status.worker.is_none() {
         let header = ["MANAGER", "ADDRESS", "ROLE", "INDEX", "LAG", "SEEN", "CLOCK", "CERT"];
         let mut rows = vec![header.map(str::to_owned).to_vec()];
-        rows.extend(status.managers.iter().map(|one| row(one, status, now)));
+        rows.extend(status.managers.iter().map(|manager| row(manager, status, now)));
         page.line(Tone::Plain, "");
         table::append(&mut page, &rows);
     }
@@ -199,11 +199,11 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     if let Some(settings) = &status.settings {
         let expiry = approximate(settings.cert_expiry_secs());
         let history = settings.task_history_limit();
-        let kept = coffer_core::time::format_duration(settings.keep_deleted_secs());
+        let retention = coffer_core::time::format_duration(settings.keep_deleted_secs());
         lines.push((
             "Settings",
             format!(
-                "certificate expiry {expiry}, task history limit {history}, keep deleted {kept}"
+                "certificate expiry {expiry}, task history limit {history}, keep deleted {retention}"
             ),
         ));
     }
@@ -216,8 +216,8 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
 }
 
 /// Lists the controllers, each with its last error.
-fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
-    if all.is_empty() {
+fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -> Page {
+    if controllers.is_empty() {
         page.line(
             Tone::Plain,
             "This node has no controllers; they run on managers, and only while unlocked.",
@@ -226,20 +226,20 @@ fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
     }
     let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "ERROR"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
-    let secs = |at: i64| u64::try_from(at / 1_000_000_000).unwrap_or_default();
-    let ago = |at: i64| match secs(at) {
+    let secs = |nanos: i64| u64::try_from(nanos / 1_000_000_000).unwrap_or_default();
+    let ago = |nanos: i64| match secs(nanos) {
         0 => "-".to_owned(),
-        at => format!("{} ago", approximate(now.saturating_sub(at))),
+        then => format!("{} ago", approximate(now.saturating_sub(then))),
     };
-    rows.extend(all.iter().map(|one| {
-        let next = match secs(one.next_at) {
+    rows.extend(controllers.iter().map(|controller| {
+        let next = match secs(controller.next_at) {
             0 => "on next change".to_owned(),
-            at => format!("in {}", approximate(at.saturating_sub(now))),
+            next_at => format!("in {}", approximate(next_at.saturating_sub(now))),
         };
-        let succeeded = ago(one.succeeded_at);
-        let failed = ago(one.failed_at);
-        let why = out::printable(&one.failure);
-        vec![one.name.clone(), succeeded, one.failures.to_string(), next, failed, why]
+        let succeeded = ago(controller.succeeded_at);
+        let failed = ago(controller.failed_at);
+        let reason = out::printable(&controller.failure);
+        vec![controller.name.clone(), succeeded, controller.failures.to_string(), next, failed, reason]
     }));
     table::append(&mut page, &rows);
     page
@@ -247,26 +247,26 @@ fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
 
 /// Describes the backup schedule and the age of the latest backup.
 fn backups_text(backups: &BackupState, now: u64) -> String {
-    let plan = match backups.every_secs {
+    let schedule = match backups.every_secs {
         0 => "not scheduled; see 'coffer cluster update --help'".to_owned(),
         secs => format!("every {} to {}, {} kept", approximate(secs), backups.dir, backups.keep),
     };
-    let at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
-    match at {
-        0 if backups.every_secs == 0 => plan,
-        0 => format!("{plan}; no backup yet"),
-        at => format!(
-            "{plan}; last backup {} ago, at index {}",
-            approximate(now.saturating_sub(at)),
+    let verified_at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
+    match verified_at {
+        0 if backups.every_secs == 0 => schedule,
+        0 => format!("{schedule}; no backup yet"),
+        verified_at => format!(
+            "{schedule}; last backup {} ago, at index {}",
+            approximate(now.saturating_sub(verified_at)),
             backups.verified_index
         ),
     }
 }
 
-fn row(one: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String> {
-    let mark = if one.node_id == status.node_id { " *" } else { "" };
-    let name = if one.hostname.is_empty() { &one.node_id } else { &one.hostname };
-    let role = match (one.leader, one.voter) {
+fn row(manager: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String> {
+    let mark = if manager.node_id == status.node_id { " *" } else { "" };
+    let name = if manager.hostname.is_empty() { &manager.node_id } else { &manager.hostname };
+    let role = match (manager.leader, manager.voter) {
         (true, _) => "leader",
         (false, true) => "voter",
         (false, false) => "learner",
@@ -274,42 +274,42 @@ fn row(one: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String> {
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     vec![
         format!("{name}{mark}"),
-        one.addr.clone(),
+        manager.addr.clone(),
         role.to_owned(),
-        or_dash(one.matched.map(|at| at.to_string())),
-        or_dash(behind(one, status).map(|behind| behind.to_string())),
-        or_dash(one.silent_ms.map(|silent| format!("{silent} ms"))),
-        clock_of(one, status),
-        time_left(one.certificate_expiry, now),
+        or_dash(manager.matched.map(|index| index.to_string())),
+        or_dash(behind(manager, status).map(|lag| lag.to_string())),
+        or_dash(manager.silent_ms.map(|silent| format!("{silent} ms"))),
+        clock_of(manager, status),
+        time_left(manager.certificate_expiry, now),
     ]
 }
 
-fn behind(one: &ManagerState, status: &StatusResponse) -> Option<u64> {
-    Some(status.last.saturating_sub(one.matched?))
+fn behind(manager: &ManagerState, status: &StatusResponse) -> Option<u64> {
+    Some(status.last.saturating_sub(manager.matched?))
 }
 
 /// Formats a manager's clock offset relative to the responding manager.
-fn clock_of(one: &ManagerState, status: &StatusResponse) -> String {
-    match one.clock_ahead_ms {
-        _ if one.node_id == status.node_id => "here".to_owned(),
+fn clock_of(manager: &ManagerState, status: &StatusResponse) -> String {
+    match manager.clock_ahead_ms {
+        _ if manager.node_id == status.node_id => "here".to_owned(),
         None => "-".to_owned(),
         Some(ahead) => format!("{ahead:+} ms"),
     }
 }
 
-/// Formats the time until an expiry for a table cell. An `end` of 0 means that it is unknown.
-fn time_left(end: u64, now: u64) -> String {
-    match end.saturating_sub(now) {
-        _ if end == 0 => "-".to_owned(),
+/// Formats the time until an expiry for a table cell. An `expires_at` of 0 means that it is unknown.
+fn time_left(expires_at: u64, now: u64) -> String {
+    match expires_at.saturating_sub(now) {
+        _ if expires_at == 0 => "-".to_owned(),
         0 => "expired".to_owned(),
-        left => approximate(left),
+        remaining => approximate(remaining),
     }
 }
 
-fn expiry(subject: &str, end: u64, now: u64) -> String {
-    match end.saturating_sub(now) {
+fn expiry(subject: &str, expires_at: u64, now: u64) -> String {
+    match expires_at.saturating_sub(now) {
         0 => format!("{subject} has expired"),
-        left => format!("{subject} expires in {}", approximate(left)),
+        remaining => format!("{subject} expires in {}", approximate(remaining)),
     }
 }
 
@@ -323,8 +323,8 @@ mod tests {
         status_page(Page::default(), status, now).as_str().to_owned()
     }
 
-    fn controllers_screen(all: &[ControllerState], now: u64) -> String {
-        controllers_page(Page::default(), all, now).as_str().to_owned()
+    fn controllers_screen(controllers: &[ControllerState], now: u64) -> String {
+        controllers_page(Page::default(), controllers, now).as_str().to_owned()
     }
 
     #[test]
@@ -382,8 +382,8 @@ mod tests {
             failures: 2,
             next_at,
         };
-        let all = [controller("scheduler", 0, 0), controller("x", 40_000_000_000, 130_000_000_000)];
-        let text = controllers_screen(&all, 100);
+        let controllers = [controller("scheduler", 0, 0), controller("x", 40_000_000_000, 130_000_000_000)];
+        let text = controllers_screen(&controllers, 100);
         let lines: Vec<Vec<&str>> = text
             .lines()
             .map(|line| line.split("  ").map(str::trim).filter(|part| !part.is_empty()).collect())
@@ -422,9 +422,9 @@ mod tests {
     fn screen_shows_certificate_expiry() {
         let mut status = status(vec![]);
         status.root_expiry = 30 * DAY_SECS;
-        let ends = "certificate expires in 9 days, root CA expires in 29 days";
+        let expected = "certificate expires in 9 days, root CA expires in 29 days";
         let text = screen(&status, DAY_SECS);
-        assert!(text.contains(ends), "{text}");
+        assert!(text.contains(expected), "{text}");
         let text = screen(&status, 11 * DAY_SECS);
         assert!(text.contains("certificate has expired, root CA expires in 19 days"), "{text}");
         status.worker.get_or_insert_default().manager_addr = "10.0.0.1:2377".to_owned();

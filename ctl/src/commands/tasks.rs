@@ -58,7 +58,7 @@ const FILTERS: &[&str] = &["desired-state", "id", "name", "node"];
 pub(crate) async fn list(
     host: &Host,
     args: &TaskListArgs,
-    of: TaskScope<'_>,
+    scope: TaskScope<'_>,
 ) -> Result<(), Failure> {
     let TaskListArgs { list, filter, no_trunc } = args;
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
@@ -71,9 +71,9 @@ pub(crate) async fn list(
     let now = clock::now_ns();
     // Indent replaced tasks only in the default table. Other formats get the plain task name.
     let indent = matches!(format, Format::Table);
-    let (TaskScope::Services(references) | TaskScope::Nodes(references)) = of;
+    let (TaskScope::Services(references) | TaskScope::Nodes(references)) = scope;
     for reference in references {
-        let tasks = match of {
+        let tasks = match scope {
             // When listing only IDs, leave out unscheduled tasks, because they have no ID yet.
             TaskScope::Services(_) if matches!(format, Format::Ids) => {
                 client.tasks(reference).await
@@ -103,7 +103,7 @@ async fn resolve_nodes(
     let mut filters = filters.to_vec();
     for (_, node) in filters.iter_mut().filter(|(key, _)| key == "node") {
         match client.inspect_node(node).await {
-            Ok(found) => *node = found.id,
+            Ok(resolved) => *node = resolved.id,
             // A caller who is not allowed to see nodes can still filter tasks by hostname, so keep
             // the value as it is.
             Err(CallError::Refused { refusal: RejectionKind::Permission, .. }) => {}
@@ -132,13 +132,13 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
         return Vec::new();
     }
     let mut seen = BTreeSet::new();
-    let mut taken = BTreeSet::new();
+    let mut occupied = BTreeSet::new();
     for task in tasks {
         let is_newest = seen.insert(task.slot);
         let is_last = !task.is_outdated && spec.restart.condition.ends_with(task.current());
         let is_done = task.desired() == TaskState::Complete && !task.is_outdated;
         if !task.desired().has_ended() || is_done || is_newest && is_last {
-            taken.insert(task.slot);
+            occupied.insert(task.slot);
         }
     }
     let task = |slot| Task {
@@ -151,13 +151,13 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
         command: command_line(spec),
         ..Task::default()
     };
-    (1..=spec.replicas).filter(|slot| !taken.contains(slot)).map(task).collect()
+    (1..=spec.replicas).filter(|slot| !occupied.contains(slot)).map(task).collect()
 }
 
 fn is_wanted(filters: &Pairs, task: &Task) -> bool {
     let name = format!("{}.{}", task.service_name, task.slot_or_node());
     filters.admits("id", |id| task.id.starts_with(id))
-        && filters.admits("name", |wanted| name.starts_with(wanted))
+        && filters.admits("name", |prefix| name.starts_with(prefix))
         && filters.admits("node", |node| node == task.node_hostname || node == task.node_id)
         && filters.admits("desired-state", |state| state == task.desired().word().to_lowercase())
 }
@@ -185,34 +185,34 @@ fn rows_of(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
             .then_with(|| order(a).cmp(&order(b)))
     });
     let mut last = None;
-    let named = tasks.into_iter().map(|task| {
+    let rows = tasks.into_iter().map(|task| {
         let name = format!("{}.{}", task.service_name, task.slot_or_node());
-        let again = last.replace(name.clone()).as_ref() == Some(&name);
-        let history = if again && style.indent { " \\_ " } else { "" };
-        row(&task, format!("{history}{name}"), style)
+        let is_repeat = last.replace(name.clone()).as_ref() == Some(&name);
+        let indent = if is_repeat && style.indent { " \\_ " } else { "" };
+        row(&task, format!("{indent}{name}"), style)
     });
-    named.collect()
+    rows.collect()
 }
 
 fn row(task: &Task, name: String, style: &RowStyle) -> Row {
-    let cut =
+    let truncate =
         |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
     // Never truncate a pending task's reason, since it tells the user what to fix.
     let is_waiting = task.current() == TaskState::Pending;
-    let needs_room = matches!(task.current(), TaskState::Rejected | TaskState::Running);
-    let most = if needs_room { SHORT_REASON } else { SHORT_ERROR };
+    let is_wide = matches!(task.current(), TaskState::Rejected | TaskState::Running);
+    let max_width = if is_wide { SHORT_REASON } else { SHORT_ERROR };
     let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
-    let error = if is_waiting { error.to_owned() } else { cut(error, most) };
+    let error = if is_waiting { error.to_owned() } else { truncate(error, max_width) };
     let state = match task.status_at {
         // The time of the last state change is unknown.
         0 => task.current().word().to_owned(),
-        at => format!("{} {}", task.current().word(), human::age(style.now, at).to_lowercase()),
+        status_at => format!("{} {}", task.current().word(), human::age(style.now, status_at).to_lowercase()),
     };
     let command = match task.command.as_str() {
         "" => UNKNOWN_COMMAND.to_owned(),
-        command => quoted(&cut(command, SHORT_COMMAND)),
+        command => quoted(&truncate(command, SHORT_COMMAND)),
     };
-    let container = task.container.clone().and_then(|one| container_from(one).ok());
+    let container = task.container.clone().and_then(|container| container_from(container).ok());
     let ports = container.iter().flat_map(|container| &container.ports);
     let ports =
         ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
@@ -239,7 +239,7 @@ mod tests {
 
     const SEC: i64 = 1_000_000_000;
 
-    fn task(id: &str, slot: u64, state: TaskState, desired: TaskState, at: i64) -> Task {
+    fn task(id: &str, slot: u64, state: TaskState, desired: TaskState, secs: i64) -> Task {
         Task {
             id: id.repeat(25),
             service_name: "web".to_owned(),
@@ -248,7 +248,7 @@ mod tests {
             node_hostname: "host".to_owned(),
             state: state.number(),
             desired_state: desired.number(),
-            status_at: at * SEC,
+            status_at: secs * SEC,
             error: if state == TaskState::Failed { "e".repeat(40) } else { String::new() },
             command: "sleep 1".to_owned(),
             ..Task::default()
@@ -270,18 +270,18 @@ mod tests {
         let style = RowStyle { now: 100 * SEC, no_trunc: false, indent: true };
         let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &style) };
         let error = format!("\"{}\u{2026}\"", "e".repeat(29));
-        let none = " ".repeat(error.chars().count());
+        let blank = " ".repeat(error.chars().count());
         let expected = format!(
             "ID             NAME        COMMAND     NODE      DESIRED STATE   CURRENT STATE               ERROR                              PORTS\n\
-             aaaaaaaaaaaa   web.1       \"sleep 1\"   host      Running         Running 3 seconds ago       {none}   \n\
+             aaaaaaaaaaaa   web.1       \"sleep 1\"   host      Running         Running 3 seconds ago       {blank}   \n\
              dddddddddddd    \\_ web.1   \"sleep 1\"   host      Shutdown        Failed about a minute ago   {error}   \n\
              cccccccccccc    \\_ web.1   \"sleep 1\"   host      Shutdown        Failed about a minute ago   {error}   \n\
-             bbbbbbbbbbbb   web.2       \"sleep 1\"   host      Running         Running 50 seconds ago      {none}   \n"
+             bbbbbbbbbbbb   web.2       \"sleep 1\"   host      Running         Running 50 seconds ago      {blank}   \n"
         );
         assert_eq!(listing.render(&Format::Table), Ok(expected));
     }
 
-    fn service(obstacle: &str) -> Service {
+    fn service(blocker: &str) -> Service {
         let task = TaskSpec { command: vec!["sleep".to_owned()], ..TaskSpec::default() };
         let spec = ServiceSpec::of(ServiceName::parse("web").unwrap(), task);
         Service {
@@ -294,17 +294,17 @@ mod tests {
             update: None,
             running_tasks: 1,
             desired_tasks: 4,
-            obstacle: obstacle.to_owned(),
+            obstacle: blocker.to_owned(),
             job: None,
         }
     }
 
     #[test]
     fn unschedulable_slot_shows_full_reason() {
-        let why = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
+        let reason = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
         let shutdown = TaskState::Shutdown;
         let running = TaskState::Running;
-        let mut all = vec![
+        let mut tasks = vec![
             task("a", 1, running, running, 90),
             task("b", 2, shutdown, shutdown, 80),
             task("c", 3, TaskState::Complete, shutdown, 70),
@@ -312,31 +312,31 @@ mod tests {
         let slots = |service: &Service, tasks: &[Task]| -> Vec<u64> {
             waiting(service, tasks).iter().map(|task| task.slot).collect()
         };
-        assert!(slots(&service(""), &all).is_empty());
-        let mut service = service(why);
-        assert_eq!(slots(&service, &all), [2, 3, 4]);
+        assert!(slots(&service(""), &tasks).is_empty());
+        let mut service = service(reason);
+        assert_eq!(slots(&service, &tasks), [2, 3, 4]);
         service.spec.restart.condition = RestartCondition::OnFailure;
-        assert_eq!(slots(&service, &all), [2, 4], "slot 3 has completed");
-        let more = waiting(&service, &all);
-        all.extend(more);
-        let rows = rows_of(all, &RowStyle { now: 100 * SEC, no_trunc: false, indent: true });
-        let expected = ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{why}\"")];
+        assert_eq!(slots(&service, &tasks), [2, 4], "slot 3 has completed");
+        let pending = waiting(&service, &tasks);
+        tasks.extend(pending);
+        let rows = rows_of(tasks, &RowStyle { now: 100 * SEC, no_trunc: false, indent: true });
+        let expected = ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{reason}\"")];
         assert_eq!(rows[1].cells[..expected.len()], expected);
         assert_eq!(rows[2].cells[1], " \\_ web.2");
     }
 
     #[test]
     fn startup_errors_get_a_wider_column() {
-        let why = "exec: \"/srv/web\": no such file, or its interpreter is missing";
+        let reason = "exec: \"/srv/web\": no such file, or its interpreter is missing";
         let rejected = task("a", 1, TaskState::Rejected, TaskState::Shutdown, 10);
         let long = Task {
             error: "e".repeat(90),
             ..task("b", 2, rejected.current(), rejected.desired(), 10)
         };
-        let rejected = Task { error: format!("{NOT_STARTED}{why}"), ..rejected };
+        let rejected = Task { error: format!("{NOT_STARTED}{reason}"), ..rejected };
         let style = RowStyle { now: SEC, no_trunc: false, indent: true };
         let rows = rows_of(vec![rejected, long], &style);
-        assert_eq!(rows[0].cells[6], format!("\"{why}\""));
+        assert_eq!(rows[0].cells[6], format!("\"{reason}\""));
         assert_eq!(rows[1].cells[6].chars().count(), SHORT_REASON + 2);
     }
 

@@ -48,21 +48,21 @@ async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
     let role = parse_role(&role)?;
     let ttl_secs = (ttl > 0).then_some(ttl);
     let client = Client::connect(host).await?;
-    let made = client.create_token(role, ttl_secs, uses.map(Into::into)).await?;
-    let listed = made.listed.unwrap_or_default();
+    let response = client.create_token(role, ttl_secs, uses.map(Into::into)).await?;
+    let token = response.listed.unwrap_or_default();
     if format.is_json() {
         return Ok(out::json(&CreatedToken {
-            id: &listed.id,
-            token: &made.token,
-            addr: &made.advertise_addr,
-            expires_at: listed.expires_at.map(human::rfc3339),
+            id: &token.id,
+            token: &response.token,
+            addr: &response.advertise_addr,
+            expires_at: token.expires_at.map(human::rfc3339),
         })?);
     }
     if quiet {
-        return Ok(out::line(&made.token)?);
+        return Ok(out::line(&response.token)?);
     }
-    out::line(join_text(Dialect::Coffer, role, &made.token, &made.advertise_addr))?;
-    Ok(out::line(limits_text(&listed))?)
+    out::line(join_text(Dialect::Coffer, role, &response.token, &response.advertise_addr))?;
+    Ok(out::line(limits_text(&token))?)
 }
 
 /// Describes a new token's limits and how to revoke it.
@@ -73,15 +73,15 @@ fn limits_text(token: &Token) -> String {
         Some(1) => "one node".to_owned(),
         Some(uses) => format!("{uses} nodes"),
     };
-    let end = match token.expires_at {
+    let validity = match token.expires_at {
         None => "until it is revoked".to_owned(),
-        Some(end) => {
-            let lives_ns = end.saturating_sub(token.created_at);
-            format!("for {}", human::duration(lives_ns).to_lowercase())
+        Some(expires_at) => {
+            let lifetime_ns = expires_at.saturating_sub(token.created_at);
+            format!("for {}", human::duration(lifetime_ns).to_lowercase())
         }
     };
     format!(
-        "This token is shown only once. It is valid for {uses} {end}.\nTo revoke it, run 'coffer cluster join-token revoke {id}'."
+        "This token is shown only once. It is valid for {uses} {validity}.\nTo revoke it, run 'coffer cluster join-token revoke {id}'."
     )
 }
 
@@ -110,8 +110,8 @@ fn row(token: Token, now_ns: i64) -> Row {
 fn times(token: &Token, now_ns: i64) -> [String; 2] {
     let expires = match token.expires_at {
         None => "never".to_owned(),
-        Some(end) if end <= now_ns => human::age(now_ns, end),
-        Some(end) => format!("in {}", human::duration(end.saturating_sub(now_ns)).to_lowercase()),
+        Some(expires_at) if expires_at <= now_ns => human::age(now_ns, expires_at),
+        Some(expires_at) => format!("in {}", human::duration(expires_at.saturating_sub(now_ns)).to_lowercase()),
     };
     [expires, human::age(now_ns, token.created_at)]
 }

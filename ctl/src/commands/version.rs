@@ -25,12 +25,13 @@ struct Component {
 
 /// Prints both versions. An unreachable daemon is reported, but is not a failure: scripts run this
 /// command to check that the client is installed.
-pub(crate) async fn show(choice: &HostSelection, format: JsonArgs) -> Result<(), Failure> {
+pub(crate) async fn show(selection: &HostSelection, format: JsonArgs) -> Result<(), Failure> {
     let client = Component { version: env!("CARGO_PKG_VERSION").to_owned() };
-    let server = timeout(TIMEOUT, Box::pin(server_version(choice))).await;
+    let server = timeout(TIMEOUT, Box::pin(server_version(selection))).await;
     let server = server.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
     if format.is_json() {
-        let (server, error) = (server.as_ref().ok(), server.as_ref().err());
+        let error = server.as_ref().err();
+        let server = server.as_ref().ok();
         return Ok(out::line(json!({ "Client": client, "Server": server, "ServerError": error }))?);
     }
     out::line(format_args!("Client:\n Version:  {}\n\nServer:", client.version))?;
@@ -44,8 +45,8 @@ pub(crate) async fn show(choice: &HostSelection, format: JsonArgs) -> Result<(),
     }
 }
 
-async fn server_version(choice: &HostSelection) -> Result<Component, String> {
-    let host = choice.host().map_err(|error| error.to_string())?;
+async fn server_version(selection: &HostSelection) -> Result<Component, String> {
+    let host = selection.host().map_err(|error| error.to_string())?;
     let client = Client::connect(&host).await.map_err(|error| error.to_string())?;
     match host.addr() {
         // Use the Docker-compatible `/version` endpoint. Unlike the `Status` call, it also works on

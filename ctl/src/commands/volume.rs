@@ -72,8 +72,8 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let CreateVolumeArgs { name, secrets, configs, certificates, constraints, wait } = args;
     service::refuse_duplicates(&secrets, &configs)?;
     // In a volume, secrets and configs share one directory, so their file names must not collide.
-    let all = [secrets.as_slice(), configs.as_slice()].concat();
-    grant::refuse_duplicates(Class::Config, &all)?;
+    let requests = [secrets.as_slice(), configs.as_slice()].concat();
+    grant::refuse_duplicates(Class::Config, &requests)?;
     let task = TaskSpec {
         command: VOLUME_COMMAND.map(str::to_owned).into(),
         certificates,
@@ -136,28 +136,28 @@ async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Result<(), Fail
 }
 
 async fn statuses(client: &Client, volumes: &[Service]) -> Result<Vec<VolumeStatus>, CallError> {
-    let mut all = Vec::new();
+    let mut statuses = Vec::new();
     for volume in volumes {
-        all.push(client.volume_status(&volume.id).await?);
+        statuses.push(client.volume_status(&volume.id).await?);
     }
-    Ok(all)
+    Ok(statuses)
 }
 
 /// Prints a hint that lists the nodes on which Docker's volume driver is disabled. This is not an
 /// error, because systemd units can use volumes without the driver.
 fn print_driver_hint(statuses: &[VolumeStatus]) {
-    let nodes: BTreeSet<&String> = statuses.iter().flat_map(|one| &one.unserved_nodes).collect();
+    let nodes: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.unserved_nodes).collect();
     if nodes.is_empty() {
         return;
     }
-    let mut named: Vec<String> =
+    let mut names: Vec<String> =
         nodes.iter().take(NODES_NAMED_MAX).map(|node| out::printable(node)).collect();
-    named.extend(
+    names.extend(
         (nodes.len() > NODES_NAMED_MAX).then(|| format!("{} more", nodes.len() - NODES_NAMED_MAX)),
     );
     out::error_line(format_args!(
         "Docker cannot mount volumes on {}. On those nodes, add COFFERD_VOLUMES=1 to /etc/default/coffer and run 'systemctl restart coffer'. This is not needed for systemd units.",
-        named.join(", ")
+        names.join(", ")
     ));
 }
 
@@ -178,7 +178,7 @@ fn row(volume: &Service) -> Row {
     let cells = vec![
         spec.name.to_string(),
         names(Class::Secret),
-        spec.task.certificates.iter().map(|one| one.target.as_str()).collect::<Vec<_>>().join(", "),
+        spec.task.certificates.iter().map(|grant| grant.target.as_str()).collect::<Vec<_>>().join(", "),
         format!("{}/{}", running.min(desired), running.max(desired)),
         names(Class::Config),
         labels_cell(labels),
@@ -195,22 +195,22 @@ async fn list_readers(
 ) -> Result<(), Failure> {
     let format = Format::parse(format, false)?;
     let client = Client::connect(host).await?;
-    let mut wanted = Vec::new();
+    let mut selected = Vec::new();
     for reference in references {
-        wanted.push(find(&client, reference).await?);
+        selected.push(find(&client, reference).await?);
     }
     if references.is_empty() {
-        wanted = volumes(&client).await?;
+        selected = volumes(&client).await?;
     }
-    let statuses = statuses(&client, &wanted).await?;
-    let named = || wanted.iter().map(|volume| volume.spec.name.as_str()).zip(&statuses);
-    let rows = named().flat_map(|(volume, status)| rows_of(volume, status)).collect();
+    let statuses = statuses(&client, &selected).await?;
+    let named_statuses = || selected.iter().map(|volume| volume.spec.name.as_str()).zip(&statuses);
+    let rows = named_statuses().flat_map(|(volume, status)| rows_of(volume, status)).collect();
     Listing { columns: READER_COLUMNS, rows }.print(&format)?;
-    let blind_spots: BTreeSet<&String> = statuses.iter().flat_map(|one| &one.blind_spots).collect();
+    let blind_spots: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.blind_spots).collect();
     for text in blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }
-    for (volume, status) in named().filter(|(_, status)| !status.restart_failure.is_empty()) {
+    for (volume, status) in named_statuses().filter(|(_, status)| !status.restart_failure.is_empty()) {
         let reason = out::printable(&status.restart_failure);
         out::error_line(format_args!(
             "warning: restarts for volume {volume} have stopped: {reason}"
@@ -228,16 +228,16 @@ fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
         natural_order::compare(&a.node_hostname, &b.node_hostname)
             .then_with(|| natural_order::compare(&a.name, &b.name))
     });
-    let row = |one: &VolumeConsumer| {
-        let versions = one.held.iter().map(|held| {
-            format!("{}@{}", if held.name.is_empty() { &held.id } else { &held.name }, held.version)
+    let row = |consumer: &VolumeConsumer| {
+        let versions = consumer.held.iter().map(|secret| {
+            format!("{}@{}", if secret.name.is_empty() { &secret.id } else { &secret.name }, secret.version)
         });
         let mut versions: Vec<_> = versions.collect::<BTreeSet<_>>().into_iter().collect();
-        if !one.certificates.is_empty() {
-            versions.push(format!("{} certificate", one.certificates));
+        if !consumer.certificates.is_empty() {
+            versions.push(format!("{} certificate", consumer.certificates));
         }
         let versions = versions.join(", ");
-        let cells = [volume, &one.node_hostname, &one.kind, &one.name, &versions, &one.on_rotation];
+        let cells = [volume, &consumer.node_hostname, &consumer.kind, &consumer.name, &versions, &consumer.on_rotation];
         Row {
             cells: cells.map(str::to_owned).into(),
             labels: crate::client::Labels::new(),

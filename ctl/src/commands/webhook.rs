@@ -55,12 +55,12 @@ async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
 }
 
 /// Reads a file. Errors leave out its path, which may be a credential that was passed by mistake.
-fn read(path: &Path, what: &str) -> Result<String, Failure> {
+fn read(path: &Path, label: &str) -> Result<String, Failure> {
     let bytes = plaintext::read_file(path, CA_BYTES_MAX + 1).map_err(|error| {
-        Failure::new(format_args!("cannot read {what}: {}", human::os_error(&error)))
+        Failure::new(format_args!("cannot read {label}: {}", human::os_error(&error)))
     })?;
     if bytes.trim_ascii().is_empty() || bytes.len() > CA_BYTES_MAX {
-        return Err(Failure::new(format_args!("{what} must contain 1 to {CA_BYTES_MAX} bytes")));
+        return Err(Failure::new(format_args!("{label} must contain 1 to {CA_BYTES_MAX} bytes")));
     }
     Ok(trimmed(&bytes))
 }

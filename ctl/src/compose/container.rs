@@ -56,11 +56,11 @@ pub(super) fn volume(
     node: &YamlNode<'_>,
     context: &StackContext<'_>,
 ) -> Result<Volume, ComposeError> {
-    let own = format!("{}_{key}", context.stack);
+    let default_name = format!("{}_{key}", context.stack);
     if !node.is_mapping() {
         // The volume is declared without options, as in `data:`.
         return Ok(Volume {
-            name: own,
+            name: default_name,
             labels: checked_labels(None, context.stack)?,
             ..Volume::default()
         });
@@ -68,15 +68,15 @@ pub(super) fn volume(
     node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
     let name = map(node, "name", |name| name.text())?;
     if let Some(external) = node.member("external") {
-        let older = map(&external, "name", |name| name.text())?;
-        if older.is_some() || external.boolean()? {
-            let name = older.or(name).unwrap_or_else(|| key.to_owned());
+        let legacy_name = map(&external, "name", |name| name.text())?;
+        if legacy_name.is_some() || external.boolean()? {
+            let name = legacy_name.or(name).unwrap_or_else(|| key.to_owned());
             return Ok(Volume { name, ..Volume::default() });
         }
     }
     let options = map(node, "driver_opts", |options| options.pairs())?.unwrap_or_default();
     Ok(Volume {
-        name: name.unwrap_or(own),
+        name: name.unwrap_or(default_name),
         skips_copy: false,
         labels: checked_labels(node.member("labels"), context.stack)?,
         driver: map(node, "driver", |driver| driver.text())?.unwrap_or_default(),
@@ -90,11 +90,11 @@ fn set(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
 
 pub(super) fn read(
     node: &YamlNode<'_>,
-    known: &TopLevelResources,
+    top_level: &TopLevelResources,
     context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, ComposeError> {
-    let texts = |name: &str| Ok(map(node, name, |one| one.texts())?.unwrap_or_default());
+    let texts = |name: &str| Ok(map(node, name, |member| member.texts())?.unwrap_or_default());
     let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
     let (limits, reserved) = match &resources {
         Some(resources) => read_resources(resources)?,
@@ -102,12 +102,12 @@ pub(super) fn read(
     };
     let mut mounts = Vec::new();
     for mount in map(node, "volumes", |list| list.list())?.unwrap_or_default() {
-        mounts.push(read_mount(&mount, known)?);
+        mounts.push(read_mount(&mount, top_level)?);
     }
-    if let Some(memory) = node.member("tmpfs") {
-        for text in memory.texts()? {
+    if let Some(tmpfs) = node.member("tmpfs") {
+        for text in tmpfs.texts()? {
             mounts.push(
-                parse_tmpfs(&text).ok_or_else(|| memory.type_error("PATH[:size=64m,mode=1777]"))?,
+                parse_tmpfs(&text).ok_or_else(|| tmpfs.type_error("PATH[:size=64m,mode=1777]"))?,
             );
         }
     }
@@ -130,8 +130,8 @@ pub(super) fn read(
         limits,
         reserved: Reserved { nano_cpus: reserved.nano_cpus, memory_bytes: reserved.memory_bytes },
         privileges: Privileges {
-            added: texts("cap_add")?.iter().map(|one| capability(one)).collect(),
-            dropped: texts("cap_drop")?.iter().map(|one| capability(one)).collect(),
+            added: texts("cap_add")?.iter().map(|name| capability(name)).collect(),
+            dropped: texts("cap_drop")?.iter().map(|name| capability(name)).collect(),
             groups: texts("group_add")?,
         },
         dns: DnsConfig {
@@ -141,9 +141,9 @@ pub(super) fn read(
             options: texts("dns_opt")?,
         },
         sysctls: set(map(node, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default()),
-        ulimits: map(node, "ulimits", |all| read_ulimits(&all))?.unwrap_or_default(),
-        is_read_only: map(node, "read_only", |truth| truth.boolean())?.unwrap_or(false),
-        init: map(node, "init", |truth| truth.boolean())?,
+        ulimits: map(node, "ulimits", |ulimits| read_ulimits(&ulimits))?.unwrap_or_default(),
+        is_read_only: map(node, "read_only", |flag| flag.boolean())?.unwrap_or(false),
+        init: map(node, "init", |flag| flag.boolean())?,
         has_no_health_check: has_no_health_check(node)?,
         oom_score_adj: map(node, "oom_score_adj", |score| {
             score.text()?.parse().map_err(|_| score.type_error("a whole number from -1000 to 1000"))
@@ -175,8 +175,8 @@ pub(super) fn read_streams(
     node: &YamlNode<'_>,
     options: &mut ContainerOptions,
 ) -> Result<(), ComposeError> {
-    options.has_tty = map(node, "tty", |truth| truth.boolean())?.unwrap_or(false);
-    options.is_stdin_open = map(node, "stdin_open", |truth| truth.boolean())?.unwrap_or(false);
+    options.has_tty = map(node, "tty", |flag| flag.boolean())?.unwrap_or(false);
+    options.is_stdin_open = map(node, "stdin_open", |flag| flag.boolean())?.unwrap_or(false);
     if let Some(log) = node.member("logging") {
         log.check_keys(&["driver", "options"])?;
         options.log.name = map(&log, "driver", |name| name.text())?.unwrap_or_default();
@@ -190,8 +190,8 @@ pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), Co
     node.check_keys(&["limits", "reservations"])?;
     let read = |limits: YamlNode<'_>| {
         for name in ["generic_resources", "devices"] {
-            if let Some(more) = limits.member(name) {
-                let path = more.path().to_owned();
+            if let Some(unsupported) = limits.member(name) {
+                let path = unsupported.path().to_owned();
                 return Err(ComposeError::Unsupported { path, instead: GENERIC });
             }
         }
@@ -221,8 +221,8 @@ fn read_ulimits(node: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
     let read = |(name, node): (&str, YamlNode<'_>)| {
         let name = name.to_owned();
         if !node.is_mapping() {
-            let both = number(&node)?;
-            return Ok(Ulimit { name, soft: both, hard: both });
+            let limit = number(&node)?;
+            return Ok(Ulimit { name, soft: limit, hard: limit });
         }
         node.check_keys(&["soft", "hard"])?;
         match (node.member("soft"), node.member("hard")) {
@@ -239,16 +239,16 @@ fn read_ulimits(node: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
 fn named(
     name: &str,
     node: &YamlNode<'_>,
-    known: &TopLevelResources,
+    top_level: &TopLevelResources,
 ) -> Result<Volume, ComposeError> {
-    let volume = known.volumes.get(name).cloned();
+    let volume = top_level.volumes.get(name).cloned();
     volume.ok_or_else(|| {
         node.type_error("a volume defined in the file, or a path starting with '/' or '.'")
     })
 }
 
 /// Parses the short mount syntax, such as `data:/var/lib`, `/srv:/srv:ro` or `/cache`.
-fn short_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
+fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mount, ComposeError> {
     let text = node.text()?;
     let parts: Vec<_> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {
@@ -273,15 +273,15 @@ fn short_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, 
         path if path.starts_with('/') => {
             Source::Bind { path: path.to_owned(), propagation: String::new() }
         }
-        name => Source::Volume(Volume { skips_copy, ..named(name, node, known)? }),
+        name => Source::Volume(Volume { skips_copy, ..named(name, node, top_level)? }),
     };
     Ok(Mount { target: target.to_owned(), is_read_only, source })
 }
 
 /// Parses a mount in the short or long syntax.
-fn read_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
+fn read_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mount, ComposeError> {
     if node.is_text() {
-        return short_mount(node, known);
+        return short_mount(node, top_level);
     }
     node.check_keys(&[
         "type",
@@ -293,21 +293,21 @@ fn read_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, C
         "tmpfs",
         "consistency",
     ])?;
-    let source = read_source(node, known)?;
+    let source = read_source(node, top_level)?;
     let target = map(node, "target", |target| target.text())?;
     let target = target.ok_or_else(|| node.type_error("a mapping with a target"))?;
-    let is_read_only = map(node, "read_only", |truth| truth.boolean())?.unwrap_or(false);
+    let is_read_only = map(node, "read_only", |flag| flag.boolean())?.unwrap_or(false);
     Ok(Mount { target, is_read_only, source })
 }
 
-fn read_source(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source, ComposeError> {
+fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Source, ComposeError> {
     let source = map(node, "source", |source| source.text())?;
     match map(node, "type", |kind| kind.text())?.as_deref() {
         Some("bind") => {
             let path = source.ok_or_else(|| node.type_error("a mapping with a source"))?;
             let propagation = node.member("bind").map(|bind| {
                 bind.check_keys(&["propagation"])?;
-                map(&bind, "propagation", |one| one.text())
+                map(&bind, "propagation", |member| member.text())
             });
             let propagation = propagation.transpose()?.flatten().unwrap_or_default();
             Ok(Source::Bind { path, propagation })
@@ -315,16 +315,16 @@ fn read_source(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source,
         Some("volume") => {
             let skips_copy = node.member("volume").map(|volume| {
                 volume.check_keys(&["nocopy"])?;
-                map(&volume, "nocopy", |one| one.boolean())
+                map(&volume, "nocopy", |member| member.boolean())
             });
             let skips_copy = skips_copy.transpose()?.flatten().unwrap_or(false);
-            let volume = source.map(|name| named(&name, node, known)).transpose()?;
+            let volume = source.map(|name| named(&name, node, top_level)).transpose()?;
             Ok(Source::Volume(Volume { skips_copy, ..volume.unwrap_or_default() }))
         }
         Some("tmpfs") => {
             let tmpfs = node.member("tmpfs");
-            let bytes = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "size", |one| one.bytes()));
-            let mode = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "mode", |one| one.small_number()));
+            let bytes = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "size", |member| member.bytes()));
+            let mode = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "mode", |member| member.small_number()));
             let bytes = bytes.transpose()?.flatten().unwrap_or(0);
             let mode = mode.transpose()?.flatten().unwrap_or(0);
             Ok(Source::Tmpfs { bytes, mode })
@@ -336,7 +336,7 @@ fn read_source(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source,
 /// Returns whether health checks are disabled, including the image's own.
 fn has_no_health_check(node: &YamlNode<'_>) -> Result<bool, ComposeError> {
     let Some(check) = node.member("healthcheck") else { return Ok(false) };
-    let is_off = check.member("disable").map(|off| off.boolean()).transpose()?;
+    let is_off = check.member("disable").map(|flag| flag.boolean()).transpose()?;
     let words = check.member("test").filter(|test| !test.is_text());
     let words = words.map(|words| words.texts()).transpose()?.unwrap_or_default();
     Ok(is_off.unwrap_or(false) || words == ["NONE"])
@@ -344,12 +344,12 @@ fn has_no_health_check(node: &YamlNode<'_>) -> Result<bool, ComposeError> {
 
 /// Parses a port given as `8080:80`, `80` or a mapping.
 fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
-    let no = || node.type_error("a port such as 8080:80, without an address or a range");
+    let invalid_port = || node.type_error("a port such as 8080:80, without an address or a range");
     let mut has_mesh = true;
     let text = if node.is_mapping() {
         node.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
-        let text = |name: &str, other: &str| {
-            map(node, name, |one| one.text()).map(|text| text.unwrap_or_else(|| other.to_owned()))
+        let text = |name: &str, default: &str| {
+            map(node, name, |member| member.text()).map(|text| text.unwrap_or_else(|| default.to_owned()))
         };
         has_mesh = text("mode", "ingress")? == "ingress";
         let published = text("published", "0")?;
@@ -361,6 +361,6 @@ fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, Co
     if has_mesh && !warnings.iter().any(|warning| warning == MESH) {
         warnings.push(MESH.to_owned());
     }
-    let port = parse_port(&text).map_err(|_| no())?;
+    let port = parse_port(&text).map_err(|_| invalid_port())?;
     Ok(Port { is_mesh: has_mesh, ..port })
 }

@@ -41,86 +41,86 @@ fn to_mapping(pairs: &mut Value) {
     *pairs = list.iter().filter_map(Value::as_str).map(pair).collect::<Map<_, _>>().into();
 }
 
-/// Merges a later file (`above`) into the earlier ones (`below`). Services are merged key by key,
+/// Merges a later file (`overrides`) into the earlier ones (`base`). Services are merged key by key,
 /// while entries in the other sections are replaced as a whole.
-pub(super) fn overlay(below: &mut Value, above: Value) {
-    let (Value::Object(below), Value::Object(above)) = (below, above) else { return };
-    for (part, members) in above {
-        let known = below.entry(&part).or_insert_with(|| Value::Object(Map::new()));
-        match (known, members) {
-            (Value::Object(known), Value::Object(members)) => {
+pub(super) fn overlay(base: &mut Value, overrides: Value) {
+    let (Value::Object(base), Value::Object(overrides)) = (base, overrides) else { return };
+    for (part, members) in overrides {
+        let existing = base.entry(&part).or_insert_with(|| Value::Object(Map::new()));
+        match (existing, members) {
+            (Value::Object(existing), Value::Object(members)) => {
                 for (name, member) in members {
-                    match known.get_mut(&name) {
-                        Some(known) if part == "services" => merge_service(known, member),
-                        _ => drop(known.insert(name, member)),
+                    match existing.get_mut(&name) {
+                        Some(existing) if part == "services" => merge_service(existing, member),
+                        _ => drop(existing.insert(name, member)),
                     }
                 }
             }
-            (known, members) => *known = members,
+            (existing, members) => *existing = members,
         }
     }
 }
 
 /// Recursively merges a service override.
-fn merge_service(below: &mut Value, above: Value) {
-    match (below, above) {
-        (Value::Object(below), Value::Object(above)) => {
-            for (name, value) in above {
-                let is_whole = REPLACED_LISTS.contains(&name.as_str());
-                match (below.get_mut(&name).filter(|_| !is_whole), value) {
-                    (Some(Value::Array(below)), Value::Array(above)) => {
-                        merge_list(&name, below, above);
+fn merge_service(base: &mut Value, overrides: Value) {
+    match (base, overrides) {
+        (Value::Object(base), Value::Object(overrides)) => {
+            for (name, value) in overrides {
+                let is_replaced = REPLACED_LISTS.contains(&name.as_str());
+                match (base.get_mut(&name).filter(|_| !is_replaced), value) {
+                    (Some(Value::Array(base)), Value::Array(overrides)) => {
+                        merge_list(&name, base, overrides);
                     }
-                    (Some(known), value) => merge_service(known, value),
-                    (None, value) => drop(below.insert(name, value)),
+                    (Some(existing), value) => merge_service(existing, value),
+                    (None, value) => drop(base.insert(name, value)),
                 }
             }
         }
-        (below, above) => *below = above,
+        (base, overrides) => *base = overrides,
     }
 }
 
 /// Appends entries to a list, replacing any that have the same key.
-fn merge_list(name: &str, below: &mut Vec<Value>, above: Vec<Value>) {
-    for value in above {
+fn merge_list(name: &str, base: &mut Vec<Value>, overrides: Vec<Value>) {
+    for value in overrides {
         let new = merge_key(name, &value);
-        below.retain(|known| merge_key(name, known) != new);
-        below.push(value);
+        base.retain(|existing| merge_key(name, existing) != new);
+        base.push(value);
     }
 }
 
-/// Resolves relative paths against `folder`.
-pub(super) fn resolve_paths(document: &mut Value, folder: &Path) {
+/// Resolves relative paths against `dir`.
+pub(super) fn resolve_paths(document: &mut Value, dir: &Path) {
     let Some(parts) = document.as_object_mut() else { return };
     let services = parts.get_mut("services").and_then(Value::as_object_mut);
-    services.into_iter().flat_map(Map::values_mut).for_each(|one| resolve_mount_paths(folder, one));
+    services.into_iter().flat_map(Map::values_mut).for_each(|service| resolve_mount_paths(dir, service));
     for (part, key) in [("secrets", "file"), ("configs", "file"), ("services", "env_file")] {
         let members = parts.get_mut(part).and_then(Value::as_object_mut);
         let values = members.into_iter().flat_map(Map::values_mut);
         for files in values.filter_map(|member| member.get_mut(key)) {
             match files {
-                Value::Array(files) => files.iter_mut().for_each(|file| join(folder, file)),
-                file => join(folder, file),
+                Value::Array(files) => files.iter_mut().for_each(|file| join(dir, file)),
+                file => join(dir, file),
             }
         }
     }
 }
 
-/// Resolves bind mount sources that start with a dot against `folder`.
-fn resolve_mount_paths(folder: &Path, service: &mut Value) {
+/// Resolves bind mount sources that start with a dot against `dir`.
+fn resolve_mount_paths(dir: &Path, service: &mut Value) {
     let mounts = service.get_mut("volumes").and_then(Value::as_array_mut);
     for mount in mounts.into_iter().flatten() {
         let path = if mount.is_string() { Some(mount) } else { mount.get_mut("source") };
         if let Some(path) =
             path.filter(|path| path.as_str().is_some_and(|text| text.starts_with('.')))
         {
-            join(folder, path);
+            join(dir, path);
         }
     }
 }
 
-fn join(folder: &Path, file: &mut Value) {
-    if let Some(path) = file.as_str().map(|path| folder.join(path)) {
+fn join(dir: &Path, file: &mut Value) {
+    if let Some(path) = file.as_str().map(|path| dir.join(path)) {
         // Drop `.` components.
         *file = path.components().collect::<PathBuf>().to_string_lossy().into();
     }
@@ -132,7 +132,7 @@ fn merge_key(list: &str, value: &Value) -> Value {
     let field =
         |key: &str| value.get(key).map(|field| Value::from(field.to_string().replace('"', "")));
     let text = value.as_str();
-    let found = match list {
+    let key = match list {
         "volumes" => {
             let target = text.map(|text| text.split(':').nth(1).unwrap_or(text).into());
             target.or_else(|| field("target"))
@@ -147,7 +147,7 @@ fn merge_key(list: &str, value: &Value) -> Value {
         _ if value.get("field").is_some() => Some(["source", "field"].map(field).into()),
         _ => value.get("source").cloned(),
     };
-    found.unwrap_or_else(|| value.clone())
+    key.unwrap_or_else(|| value.clone())
 }
 
 #[cfg(test)]
@@ -158,30 +158,30 @@ mod tests {
 
     #[test]
     fn mounts_and_ports_are_merged_by_key() {
-        let mut below = json!({ "services": { "web": {
+        let mut base = json!({ "services": { "web": {
             "volumes": ["data:/data", "cache:/cache:ro"],
             "ports": ["8080:80", "53:53"],
             "sysctls": ["a=1"],
         } } });
-        let mut above = json!({ "services": { "web": {
+        let mut overrides = json!({ "services": { "web": {
             "volumes": [{ "type": "bind", "source": "/dev", "target": "/data" }, "x:/cache"],
             "ports": [{ "published": 8080, "target": 81 }],
             "sysctls": { "b": 2 },
         } } });
-        normalize(&mut below);
-        normalize(&mut above);
-        overlay(&mut below, above);
+        normalize(&mut base);
+        normalize(&mut overrides);
+        overlay(&mut base, overrides);
         let expected = json!({ "services": { "web": {
             "volumes": [{ "type": "bind", "source": "/dev", "target": "/data" }, "x:/cache"],
             "ports": ["53:53", { "published": 8080, "target": 81 }],
             "sysctls": { "a": "1", "b": 2 },
         } } });
-        assert_eq!(below, expected);
+        assert_eq!(base, expected);
     }
 
     #[test]
     fn later_file_overrides_earlier_file() {
-        let below = json!({ "secrets": { "db": { "file": "x" } }, "services": { "web": {
+        let base = json!({ "secrets": { "db": { "file": "x" } }, "services": { "web": {
             "image": "nginx:1",
             "command": ["a", "b"],
             "environment": ["A=1", "B=2", "C"],
@@ -189,7 +189,7 @@ mod tests {
             "configs": [],
             "env_file": "a",
         } } });
-        let above = json!({ "secrets": { "db": { "external": true } }, "services": {
+        let overrides = json!({ "secrets": { "db": { "external": true } }, "services": {
             "web": {
                 "image": "nginx:2",
                 "command": ["c"],
@@ -199,10 +199,10 @@ mod tests {
             },
             "api": {},
         } });
-        let mut whole = json!({});
-        for mut document in [below, above] {
+        let mut merged = json!({});
+        for mut document in [base, overrides] {
             normalize(&mut document);
-            overlay(&mut whole, document);
+            overlay(&mut merged, document);
         }
         let expected = json!({ "secrets": { "db": { "external": true } }, "services": {
             "web": {
@@ -219,6 +219,6 @@ mod tests {
             },
             "api": {},
         } });
-        assert_eq!(whole, expected);
+        assert_eq!(merged, expected);
     }
 }

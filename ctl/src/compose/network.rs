@@ -54,7 +54,7 @@ impl Networks {
                 }
             }
             Some(networks) => {
-                joined.extend(networks.texts()?.into_iter().map(|one| (one, Vec::new())));
+                joined.extend(networks.texts()?.into_iter().map(|name| (name, Vec::new())));
             }
             None => {}
         }
@@ -66,9 +66,9 @@ impl Networks {
         joined.sort();
         let mut network = Network::default();
         let mut attachments = Vec::new();
-        for (known, mut aliases) in joined {
-            let name = self.0.get(&known).ok_or_else(|| {
-                service.refused(format_args!("network {known} is not defined in the file"))
+        for (network_key, mut aliases) in joined {
+            let name = self.0.get(&network_key).ok_or_else(|| {
+                service.refused(format_args!("network {network_key} is not defined in the file"))
             })?;
             if let Some(predefined) = Network::predefined(name) {
                 network = predefined;
@@ -87,9 +87,9 @@ fn name_of(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, Compos
     // Treat an empty name as missing, because an unset variable expands to an empty string.
     let name = name_in(node)?.filter(|name| !name.is_empty());
     if let Some(external) = node.member("external") {
-        let older = name_in(&external)?;
-        if older.is_some() || external.boolean()? {
-            return Ok(older.or(name).unwrap_or_else(|| key.to_owned()));
+        let legacy_name = name_in(&external)?;
+        if legacy_name.is_some() || external.boolean()? {
+            return Ok(legacy_name.or(name).unwrap_or_else(|| key.to_owned()));
         }
     }
     Ok(name.unwrap_or_else(|| format!("{stack}_{key}")))
@@ -97,11 +97,11 @@ fn name_of(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, Compos
 
 fn warn_about_ignored_keys(
     node: &YamlNode<'_>,
-    known: &[&str],
+    supported: &[&str],
     warnings: &mut Vec<String>,
 ) -> Result<(), ComposeError> {
     let members = if node.is_mapping() { node.members()? } else { Vec::new() };
-    for (_, member) in members.iter().filter(|(name, _)| !known.contains(name)) {
+    for (_, member) in members.iter().filter(|(name, _)| !supported.contains(name)) {
         let path = member.path();
         warnings.push(format!(
             "{path} is ignored: networks are plain per-node bridges with outbound access"

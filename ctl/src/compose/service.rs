@@ -110,8 +110,8 @@ pub(super) fn read(
         }
     }
     task.set_start(start).map_err(|error| node.refused(error))?;
-    let own = node.member("x-coffer");
-    let registry = own.map(|own| read_extension(&own, &mut task)).transpose()?.flatten();
+    let extension = node.member("x-coffer");
+    let registry = extension.map(|extension| read_extension(&extension, &mut task)).transpose()?.flatten();
     let name = ServiceName::parse(&format!("{}_{key}", context.stack));
     let mut spec = ServiceSpec::of(name.map_err(|error| node.refused(error))?, task);
     if let Some(rule) = node.member("restart") {
@@ -131,7 +131,7 @@ pub(super) fn read(
 }
 
 fn words(node: &YamlNode<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
-    Ok(node.member(name).map(|one| one.words()).transpose()?.unwrap_or_default())
+    Ok(node.member(name).map(|member| member.words()).transpose()?.unwrap_or_default())
 }
 
 /// Parses a service's image and container options. For a service without an image, only the
@@ -144,7 +144,7 @@ fn read_start(
     warnings: &mut Vec<String>,
 ) -> Result<Start, ComposeError> {
     let text =
-        |name: &str| Ok(node.member(name).map(|one| one.text()).transpose()?.unwrap_or_default());
+        |name: &str| Ok(node.member(name).map(|member| member.text()).transpose()?.unwrap_or_default());
     let mut start = Start {
         image: text("image")?,
         entrypoint: words(node, "entrypoint")?,
@@ -158,14 +158,14 @@ fn read_start(
             options.limits = container::read_resources(resources)?.0;
         }
         let reserved = resources.and_then(|resources| resources.member("reservations"));
-        let of_images = container::KEYS.iter().find_map(|name| node.member(name)).or(reserved);
-        if let Some(member) = of_images {
+        let image_only = container::KEYS.iter().find_map(|name| node.member(name)).or(reserved);
+        if let Some(member) = image_only {
             let path = member.path().to_owned();
             let instead = "it only applies to services with an image";
             return Err(ComposeError::Unsupported { path, instead });
         }
-        let ignored = |one: YamlNode<'_>| {
-            format!("{} is ignored: commands use the node's network", one.path())
+        let ignored = |member: YamlNode<'_>| {
+            format!("{} is ignored: commands use the node's network", member.path())
         };
         warnings.extend(node.member("networks").map(ignored));
     } else {
@@ -173,7 +173,7 @@ fn read_start(
         (options.network, options.networks) = top_level.networks.of_service(key, node, warnings)?;
     }
     container::read_streams(node, options)?;
-    warnings.extend(start.drop_streams_of_command().map(|why| format!("{}: {why}", node.path())));
+    warnings.extend(start.drop_streams_of_command().map(|reason| format!("{}: {reason}", node.path())));
     Ok(start)
 }
 
@@ -190,13 +190,13 @@ fn parse_optional<T, E: std::fmt::Display>(
 
 fn check_service_keys(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeError> {
     for (name, member) in node.members()? {
-        let not_done = UNSUPPORTED.iter().find(|(names, _)| names.contains(&name));
-        if let Some((_, instead)) = not_done {
+        let unsupported = UNSUPPORTED.iter().find(|(names, _)| names.contains(&name));
+        if let Some((_, instead)) = unsupported {
             return Err(ComposeError::Unsupported { path: member.path().to_owned(), instead });
         }
         if IGNORED.contains(&name) {
             warnings.push(format!("{} is ignored", member.path()));
-        } else if ![KEYS, container::KEYS, IGNORED].iter().any(|known| known.contains(&name)) {
+        } else if ![KEYS, container::KEYS, IGNORED].iter().any(|keys| keys.contains(&name)) {
             let path = node.path().to_owned();
             return Err(ComposeError::Unknown { path, key: name.to_owned() });
         }
@@ -213,8 +213,8 @@ fn environment(
     let mut pairs = Vec::new();
     if let Some(files) = node.member("env_file") {
         for file in files.texts()? {
-            let read = environment::read(Path::new(&file));
-            pairs.extend(read.map_err(|error| {
+            let result = environment::read(Path::new(&file));
+            pairs.extend(result.map_err(|error| {
                 let path = files.path().to_owned();
                 ComposeError::Refused { path, reason: error.to_string() }
             })?);
@@ -241,17 +241,17 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         "disable",
     ])?;
     let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
-    let is_off = node.member("disable").map(|off| off.boolean()).transpose()?.unwrap_or(false);
-    let by_shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
+    let is_off = node.member("disable").map(|flag| flag.boolean()).transpose()?.unwrap_or(false);
+    let shell_command = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
     let test = match node.member("test") {
-        Some(line) if line.is_text() => by_shell(line.text()?),
+        Some(line) if line.is_text() => shell_command(line.text()?),
         Some(words) => {
             let mut words = words.texts()?;
             let kind = if words.is_empty() { String::new() } else { words.remove(0) };
             match (kind.as_str(), words.first()) {
                 ("NONE", None) => return Ok(None),
                 ("CMD", Some(_)) => words,
-                ("CMD-SHELL", Some(line)) => by_shell(line.clone()),
+                ("CMD-SHELL", Some(line)) => shell_command(line.clone()),
                 _ => return Err(node.type_error("a test that begins with NONE, CMD or CMD-SHELL")),
             }
         }
@@ -360,7 +360,7 @@ fn restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     node.check_keys(&["condition", "delay", "max_attempts", "window"])?;
     let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
     let condition = node.member("condition");
-    let condition = condition.map(|one| one.word("none, on-failure or any")).transpose()?;
+    let condition = condition.map(|member| member.word("none, on-failure or any")).transpose()?;
     let attempts = node.member("max_attempts").map(|number| number.small_number()).transpose()?;
     let default = RestartPolicy::default();
     Ok(RestartPolicy {
@@ -373,7 +373,7 @@ fn restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
 
 fn read_placement(node: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
     node.check_keys(&["constraints", "preferences", "max_replicas_per_node"])?;
-    let most = node.member("max_replicas_per_node").map(|most| most.number()).transpose()?;
+    let max = node.member("max_replicas_per_node").map(|max| max.number()).transpose()?;
     let constraints = node.member("constraints").map(|list| list.texts()).transpose()?;
     let mut preferences = Vec::new();
     let spreads = node.member("preferences").map(|list| list.list()).transpose()?;
@@ -386,7 +386,7 @@ fn read_placement(node: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), Com
     }
     let placement = Placement::parse(&constraints.unwrap_or_default(), &preferences);
     let placement = placement.map_err(|error| node.refused(error))?;
-    spec.placement = Placement { max_per_node: most.unwrap_or(0), ..placement };
+    spec.placement = Placement { max_per_node: max.unwrap_or(0), ..placement };
     Ok(())
 }
 
@@ -435,19 +435,19 @@ fn certificate(node: &YamlNode<'_>) -> Result<CertificateGrant, ComposeError> {
 fn grants(
     class: Class,
     node: &YamlNode<'_>,
-    known: &[StackValue],
+    declared: &[StackValue],
 ) -> Result<Vec<GrantRequest>, ComposeError> {
     let Some(list) = node.member(&format!("{class}s")) else { return Ok(Vec::new()) };
-    let one = |node: &YamlNode<'_>| {
-        let text = |name: &str| node.member(name).map(|one| one.text()).transpose();
+    let parse_grant = |node: &YamlNode<'_>| {
+        let text = |name: &str| node.member(name).map(|member| member.text()).transpose();
         let key = if node.is_text() {
             node.text()?
         } else {
             node.check_keys(&["source", "target", "uid", "gid", "mode", "field"])?;
             text("source")?.ok_or_else(|| node.type_error("a mapping with a source"))?
         };
-        let found = known.iter().find(|value| value.key == key);
-        let value = found.ok_or_else(|| {
+        let definition = declared.iter().find(|value| value.key == key);
+        let value = definition.ok_or_else(|| {
             let path = node.path().to_owned();
             ComposeError::Undefined { path, class, name: key.clone() }
         })?;
@@ -458,7 +458,7 @@ fn grants(
                 mode.small_number()
             }
         });
-        let field = node.member("field").map(|one| one.parsed(FieldName::parse)).transpose()?;
+        let field = node.member("field").map(|member| member.parsed(FieldName::parse)).transpose()?;
         let target = match (text("target")?, &field) {
             (None, Some(field)) => grant::target_of(field).map_err(|error| node.refused(error))?,
             (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),
@@ -474,7 +474,7 @@ fn grants(
             variable: None,
         })
     };
-    let mut grants: Vec<_> = list.list()?.iter().map(one).collect::<Result<_, _>>()?;
+    let mut grants: Vec<_> = list.list()?.iter().map(parse_grant).collect::<Result<_, _>>()?;
     grants.sort_by(|a, b| (&a.source, &a.target).cmp(&(&b.source, &b.target)));
     Ok(grants)
 }

@@ -92,8 +92,8 @@ fn service_spec_matches_compose_file() {
         labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
     );
     let files = |grants: &[crate::grant::GrantRequest]| -> Vec<_> {
-        let file = |one: &crate::grant::GrantRequest| {
-            (one.source.clone(), one.target.clone(), one.uid.clone(), one.mode)
+        let file = |grant: &crate::grant::GrantRequest| {
+            (grant.source.clone(), grant.target.clone(), grant.uid.clone(), grant.mode)
         };
         grants.iter().map(file).collect()
     };
@@ -112,7 +112,7 @@ fn service_spec_matches_compose_file() {
 #[test]
 fn parses_every_value_source() {
     let stack = stack(FULL_EXAMPLE).unwrap();
-    let shown = stack.secrets.iter().map(|secret| {
+    let summaries = stack.secrets.iter().map(|secret| {
         let source = match &secret.source {
             Source::File(path) => path.display().to_string(),
             Source::Environment(name) => format!("${name}"),
@@ -129,16 +129,16 @@ fn parses_every_value_source() {
         "text-1 golang 'x $y'",
         "shop_made  by vault",
     ];
-    assert_eq!(shown.collect::<Vec<_>>(), expected);
+    assert_eq!(summaries.collect::<Vec<_>>(), expected);
 }
 
 #[test]
 fn config_output_round_trips_without_expanding_secrets() {
-    let shown = to_yaml(&document(&[FULL_EXAMPLE], true).unwrap()).unwrap();
-    assert!(shown.contains("x ${TAG:-}$$y"), "{shown}");
-    let [first, again] = [FULL_EXAMPLE, &shown].map(|text| document(&[text], false).unwrap());
-    assert_eq!(again["services"], first["services"]);
-    assert_eq!(again["secrets"], first["secrets"]);
+    let yaml = to_yaml(&document(&[FULL_EXAMPLE], true).unwrap()).unwrap();
+    assert!(yaml.contains("x ${TAG:-}$$y"), "{yaml}");
+    let [first, reparsed] = [FULL_EXAMPLE, &yaml].map(|text| document(&[text], false).unwrap());
+    assert_eq!(reparsed["services"], first["services"]);
+    assert_eq!(reparsed["secrets"], first["secrets"]);
 }
 
 #[test]
@@ -203,8 +203,8 @@ fn errors_include_path_but_no_values() {
         let refused = stack(text).map(|_| ()).unwrap_err().to_string();
         assert_eq!(refused, expected, "{text}");
     }
-    let broken = stack("secrets: { a: { content: hunter2").map(|_| ()).unwrap_err().to_string();
-    assert!(broken.starts_with("f: ") && !broken.contains("hunter2"), "{broken}");
+    let error = stack("secrets: { a: { content: hunter2").map(|_| ()).unwrap_err().to_string();
+    assert!(error.starts_with("f: ") && !error.contains("hunter2"), "{error}");
 }
 
 #[test]
@@ -306,7 +306,7 @@ networks: { inner: { internal: true, name: '' }, outer: { external: true, name: 
     .unwrap();
     let joined = |service: &StackService| {
         let networks = service.spec.task.networks().iter();
-        networks.map(|one| format!("{}:{}", one.network, one.aliases.join(","))).collect::<Vec<_>>()
+        networks.map(|attachment| format!("{}:{}", attachment.network, attachment.aliases.join(","))).collect::<Vec<_>>()
     };
     let joined: Vec<_> = stack.services.iter().map(joined).collect();
     assert_eq!(joined, [vec!["shop_default:db"], vec!["shop_inner:www,web", "proxy:web"], vec![]]);
@@ -315,10 +315,10 @@ networks: { inner: { internal: true, name: '' }, outer: { external: true, name: 
         (options.log.name.as_str(), options.log.options.len(), options.has_tty),
         ("local", 1, true)
     );
-    let warned: Vec<_> =
-        stack.warnings.iter().map(|one| one.split([' ', ':']).next().unwrap()).collect();
+    let paths: Vec<_> =
+        stack.warnings.iter().map(|warning| warning.split([' ', ':']).next().unwrap()).collect();
     assert_eq!(
-        warned,
+        paths,
         ["networks.inner.internal", "services.web.networks.inner.ipv4_address", "services.cron"]
     );
     let unknown = self::stack("services: { db: { image: box, networks: [typo] } }");
@@ -333,10 +333,10 @@ fn certificates_are_parsed_and_merged_by_target() {
     let later =
         file("{ source: shop, target: api, dns: [a, b], uid: 9, mode: 0440, exec: 'x, y' }");
     let merged = document(&[&base, &later], false).unwrap();
-    let read = read(&merged, &StackContext { stack: "shop", variables: &variables }).unwrap();
-    let shown = read.services[0].spec.task.certificates.iter().map(crate::args::cert_grant::text);
+    let stack_def = read(&merged, &StackContext { stack: "shop", variables: &variables }).unwrap();
+    let certs = stack_def.services[0].spec.task.certificates.iter().map(crate::args::cert_grant::text);
     let api = "api,profile=shop,dns=a,dns=b,uid=9,mode=0440,exec=x, y";
-    assert_eq!(shown.collect::<Vec<_>>(), [api, "db,profile=shop,dns=db.example", "web"]);
+    assert_eq!(certs.collect::<Vec<_>>(), [api, "db,profile=shop,dns=db.example", "web"]);
     let error = stack(&file("{ target: web, per: node }")).err().unwrap().to_string();
     assert_eq!(error, "services.web.x-coffer.certs.[0]: invalid per: expected service or task");
 }

@@ -85,10 +85,10 @@ pub(super) fn read(
             return Err(ComposeError::External { path: node.path().to_owned(), key });
         }
     }
-    let own = if is_external { key.to_owned() } else { format!("{}_{key}", context.stack) };
+    let default_name = if is_external { key.to_owned() } else { format!("{}_{key}", context.stack) };
     Ok(StackValue {
         key: key.to_owned(),
-        name: name.unwrap_or(own),
+        name: name.unwrap_or(default_name),
         labels: stack_labels(node.member("labels"), context.stack)?,
         template_driver: text("template_driver")?.unwrap_or_default(),
         source,

@@ -28,8 +28,8 @@ enum ExpandError {
 }
 
 impl<'a> Variables<'a> {
-    pub(super) fn new(known: &'a dyn Fn(&str) -> Option<String>, is_shown: bool) -> Self {
-        Self { known, is_shown, missing: BTreeSet::new() }
+    pub(super) fn new(lookup: &'a dyn Fn(&str) -> Option<String>, is_shown: bool) -> Self {
+        Self { known: lookup, is_shown, missing: BTreeSet::new() }
     }
 
     /// Expands the variables in every string of a document.
@@ -44,7 +44,7 @@ impl<'a> Variables<'a> {
     fn fill_below(&mut self, path: &str, value: &mut Value) -> Result<(), ComposeError> {
         match value {
             Value::String(text) => {
-                let filled = self.filled(text, 0).map_err(|wrong| match wrong {
+                let filled = self.filled(text, 0).map_err(|error| match error {
                     ExpandError::Syntax => ComposeError::Variable { path: path.to_owned() },
                     ExpandError::Missing { name, reason } => {
                         ComposeError::VariableMissing { name, reason }
@@ -54,15 +54,15 @@ impl<'a> Variables<'a> {
                 *text = if self.is_shown { filled.replace('$', "$$") } else { filled };
             }
             Value::Array(list) => {
-                for (at, value) in list.iter_mut().enumerate() {
-                    self.fill_below(&format!("{path}.[{at}]"), value)?;
+                for (index, value) in list.iter_mut().enumerate() {
+                    self.fill_below(&format!("{path}.[{index}]"), value)?;
                 }
             }
             Value::Object(members) => {
                 let is_secret = self.is_shown && path.starts_with("secrets.");
-                let wanted =
+                let expandable =
                     members.iter_mut().filter(|(name, _)| !(is_secret && *name == "content"));
-                for (name, value) in wanted {
+                for (name, value) in expandable {
                     self.fill_below(&format!("{path}.{name}"), value)?;
                 }
             }
@@ -74,22 +74,22 @@ impl<'a> Variables<'a> {
     fn filled(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
         let mut filled = String::with_capacity(text.len());
         let mut rest = text;
-        while let Some((before, behind)) = rest.split_once('$') {
+        while let Some((before, after)) = rest.split_once('$') {
             filled.push_str(before);
-            rest = match behind.chars().next() {
+            rest = match after.chars().next() {
                 Some('$') => {
                     filled.push('$');
-                    behind.strip_prefix('$').unwrap_or_default()
+                    after.strip_prefix('$').unwrap_or_default()
                 }
                 Some('{') => {
-                    let (inside, behind) = braced(behind).ok_or(ExpandError::Syntax)?;
-                    filled.push_str(&self.expanded(inside, depth)?);
-                    behind
+                    let (body, after) = braced(after).ok_or(ExpandError::Syntax)?;
+                    filled.push_str(&self.expanded(body, depth)?);
+                    after
                 }
                 _ => {
-                    let (name, behind) = name_of(behind).ok_or(ExpandError::Syntax)?;
+                    let (name, after) = name_of(after).ok_or(ExpandError::Syntax)?;
                     filled.push_str(&self.value(name));
-                    behind
+                    after
                 }
             };
         }
@@ -98,22 +98,22 @@ impl<'a> Variables<'a> {
     }
 
     /// Expands the contents of `${...}`, which are a name and an optional modifier.
-    fn expanded(&mut self, inside: &str, depth: usize) -> Result<String, ExpandError> {
+    fn expanded(&mut self, body: &str, depth: usize) -> Result<String, ExpandError> {
         if depth == DEPTH_MAX {
             return Err(ExpandError::Syntax);
         }
-        let (name, rule) = name_of(inside).ok_or(ExpandError::Syntax)?;
-        let known = (self.known)(name);
-        let (known, rule) = match rule.strip_prefix(':') {
+        let (name, modifier) = name_of(body).ok_or(ExpandError::Syntax)?;
+        let current = (self.known)(name);
+        let (current, modifier) = match modifier.strip_prefix(':') {
             // With a colon, an empty variable counts as unset.
-            Some(rule) if !rule.is_empty() => (known.filter(|value| !value.is_empty()), rule),
+            Some(modifier) if !modifier.is_empty() => (current.filter(|value| !value.is_empty()), modifier),
             Some(_) => return Err(ExpandError::Syntax),
-            None => (known, rule),
+            None => (current, modifier),
         };
-        let mut signs = rule.chars();
-        let sign = signs.next();
-        let word = signs.as_str();
-        match (sign, known) {
+        let mut chars = modifier.chars();
+        let operator = chars.next();
+        let word = chars.as_str();
+        match (operator, current) {
             (None, _) => Ok(self.value(name)),
             (Some('-' | '?'), Some(value)) => Ok(value),
             (Some('-'), None) | (Some('+'), Some(_)) => self.filled(word, depth + 1),
@@ -142,12 +142,12 @@ impl<'a> Variables<'a> {
 
 /// Splits `{A:-{x}}rest` into the text inside the outer braces and the rest.
 fn braced(text: &str) -> Option<(&str, &str)> {
-    let mut open = 0_usize;
-    for (at, letter) in text.char_indices() {
-        match letter {
-            '{' => open += 1,
-            '}' if open == 1 => return Some((text.get(1..at)?, text.get(at + 1..)?)),
-            '}' => open -= 1,
+    let mut depth = 0_usize;
+    for (offset, c) in text.char_indices() {
+        match c {
+            '{' => depth += 1,
+            '}' if depth == 1 => return Some((text.get(1..offset)?, text.get(offset + 1..)?)),
+            '}' => depth -= 1,
             _ => {}
         }
     }
@@ -156,11 +156,11 @@ fn braced(text: &str) -> Option<(&str, &str)> {
 
 /// Splits off a leading variable name.
 fn name_of(text: &str) -> Option<(&str, &str)> {
-    let is_name = |letter: char| letter == '_' || letter.is_ascii_alphanumeric();
-    let end = text.find(|letter| !is_name(letter)).unwrap_or(text.len());
+    let is_name = |c: char| c == '_' || c.is_ascii_alphanumeric();
+    let end = text.find(|c| !is_name(c)).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
-    let is_right = name.starts_with(|letter: char| !letter.is_ascii_digit());
-    is_right.then_some((name, rest))
+    let is_valid = name.starts_with(|c: char| !c.is_ascii_digit());
+    is_valid.then_some((name, rest))
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn expands_variables_and_modifiers() {
-        let known = |name: &str| match name {
+        let lookup = |name: &str| match name {
             "A" => Some("a".to_owned()),
             "EMPTY" => Some(String::new()),
             _ => None,
@@ -195,10 +195,10 @@ mod tests {
             ("${A!x}", Err(ExpandError::Syntax)),
             ("${A b}", Err(ExpandError::Syntax)),
         ] {
-            let filled = Variables::new(&known, false).filled(text, 0);
+            let filled = Variables::new(&lookup, false).filled(text, 0);
             assert_eq!(filled, expected.map(str::to_owned), "{text}");
         }
         let deep = format!("{}x{}", "${N:-".repeat(9), "}".repeat(9));
-        assert_eq!(Variables::new(&known, false).filled(&deep, 0), Err(ExpandError::Syntax));
+        assert_eq!(Variables::new(&lookup, false).filled(&deep, 0), Err(ExpandError::Syntax));
     }
 }

@@ -64,13 +64,13 @@ impl<'a> YamlNode<'a> {
     /// Returns all members except `x-` extensions.
     pub(super) fn members(&self) -> Result<Vec<(&'a str, Self)>, ComposeError> {
         let members = self.value.as_object().ok_or_else(|| self.type_error("a mapping"))?;
-        let named = members.iter().filter(|(name, _)| !name.starts_with("x-"));
-        Ok(named.map(|(name, value)| (name.as_str(), self.child(name, value))).collect())
+        let regular = members.iter().filter(|(name, _)| !name.starts_with("x-"));
+        Ok(regular.map(|(name, value)| (name.as_str(), self.child(name, value))).collect())
     }
 
-    /// Rejects keys that are not in `known`.
-    pub(super) fn check_keys(&self, known: &[&str]) -> Result<(), ComposeError> {
-        let unknown = self.members()?.into_iter().find(|(name, _)| !known.contains(name));
+    /// Rejects keys that are not in `allowed`.
+    pub(super) fn check_keys(&self, allowed: &[&str]) -> Result<(), ComposeError> {
+        let unknown = self.members()?.into_iter().find(|(name, _)| !allowed.contains(name));
         match unknown {
             Some((name, _)) => {
                 Err(ComposeError::Unknown { path: self.path().to_owned(), key: name.to_owned() })
@@ -155,7 +155,7 @@ impl<'a> YamlNode<'a> {
 
     pub(super) fn list(&self) -> Result<Vec<Self>, ComposeError> {
         let list = self.value.as_array().ok_or_else(|| self.type_error("a list"))?;
-        let node = |(at, value)| self.child(&format!("[{at}]"), value);
+        let node = |(index, value)| self.child(&format!("[{index}]"), value);
         Ok(list.iter().enumerate().map(node).collect())
     }
 

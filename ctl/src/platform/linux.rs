@@ -19,9 +19,9 @@ pub(crate) fn has_desktop() -> bool {
     is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")
 }
 
-/// Opens a file in `folder`. Fails with `XDEV` if a symlink leads outside it.
-pub(crate) fn open_beneath(folder: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
-    openat2(folder, name, flags, Mode::empty(), ResolveFlags::BENEATH).map(File::from)
+/// Opens a file in `dir`. Fails with `XDEV` if a symlink leads outside it.
+pub(crate) fn open_beneath(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
+    openat2(dir, name, flags, Mode::empty(), ResolveFlags::BENEATH).map(File::from)
 }
 
 /// Opens a container's file, resolving symlinks within the container's root.

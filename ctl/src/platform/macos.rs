@@ -22,16 +22,16 @@ pub(crate) fn has_desktop() -> bool {
     env::var_os("SSH_CONNECTION").is_none()
 }
 
-/// Opens a file in `folder`. Fails with `XDEV` if a symlink leads outside it.
-pub(crate) fn open_beneath(folder: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
+/// Opens a file in `dir`. Fails with `XDEV` if a symlink leads outside it.
+pub(crate) fn open_beneath(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
     let resolve = |path: &Path| {
         path.canonicalize().map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::INVAL))
     };
-    let root = resolve(Path::new(OsStr::from_bytes(getpath(folder)?.as_bytes())))?;
+    let root = resolve(Path::new(OsStr::from_bytes(getpath(dir)?.as_bytes())))?;
     let resolved = resolve(&root.join(name))?;
-    let inside = Path::new(".").join(resolved.strip_prefix(&root).map_err(|_| Errno::XDEV)?);
+    let relative = Path::new(".").join(resolved.strip_prefix(&root).map_err(|_| Errno::XDEV)?);
     // `NOFOLLOW_ANY` rejects any symlink inserted into the path after it was resolved.
-    openat(folder, inside, flags | OFlags::NOFOLLOW_ANY, Mode::empty()).map(File::from)
+    openat(dir, relative, flags | OFlags::NOFOLLOW_ANY, Mode::empty()).map(File::from)
 }
 
 /// Always fails, because containers on macOS run inside a virtual machine.

@@ -10,24 +10,24 @@ fn run(fake: &Fake, line: &str) -> Result<(), String> {
 }
 
 fn certificates(fake: &Fake, service: &str) -> Vec<String> {
-    let shown = fake.run(&["service", "inspect", "--pretty", service], b"").stdout;
-    shown.lines().filter_map(|line| line.strip_prefix("Certificate   ")).map(Into::into).collect()
+    let stdout = fake.run(&["service", "inspect", "--pretty", service], b"").stdout;
+    stdout.lines().filter_map(|line| line.strip_prefix("Certificate   ")).map(Into::into).collect()
 }
 
 #[test]
 fn cert_fields_reach_the_daemon_and_are_shown() {
     let fake = Fake::start();
-    let all = "tls,profile=shop,dns=a.example,dns={{.Task.Slot}}.example,ip=node,ip=::1,use=both,\
+    let all_fields = "tls,profile=shop,dns=a.example,dns={{.Task.Slot}}.example,ip=node,ip=::1,use=both,\
                ttl=36h,key=ed25519,per=task,uid=0,gid=7,mode=0440,signal=SIGHUP,exec=a=b";
     let rows = [
         ("web", "web"),
-        (all, all),
+        (all_fields, all_fields),
         ("source=Shop,ttl=48h", "Shop,profile=shop,ttl=2d"),
         ("profile=shop,Target=/run/secrets/web", "web,profile=shop"),
     ];
-    for (at, (given, shown)) in rows.into_iter().enumerate() {
-        run(&fake, &format!("service create -d --name s{at} --cert {given} -- true")).unwrap();
-        assert_eq!(certificates(&fake, &format!("s{at}")), [shown]);
+    for (index, (option, expected)) in rows.into_iter().enumerate() {
+        run(&fake, &format!("service create -d --name s{index} --cert {option} -- true")).unwrap();
+        assert_eq!(certificates(&fake, &format!("s{index}")), [expected]);
     }
 }
 

@@ -49,8 +49,8 @@ fn precedence_is_flags_then_environment_then_current_context() {
         (&[host], "--context local context env", "unix:///run/coffer/coffer.sock"),
         (&[context], "--context test context env -H unix:///flag", "unix:///flag"),
     ] {
-        let said = user.run_line_with(variables, line).stdout;
-        assert!(said.starts_with(&format!("export DOCKER_HOST='{expected}'\n")), "{line}: {said}");
+        let stdout = user.run_line_with(variables, line).stdout;
+        assert!(stdout.starts_with(&format!("export DOCKER_HOST='{expected}'\n")), "{line}: {stdout}");
     }
 }
 
@@ -68,8 +68,8 @@ fn contexts_can_be_listed_selected_and_removed() {
     assert!(env.contains("\nunset BAO_ADDR "), "{env}");
     assert!(env.ends_with("\nunset VAULT_ADDR VAULT_CACERT VAULT_TOKEN\n"), "{env}");
     assert_eq!(user.run_line("context rm test"), printed("test\n"));
-    let left = user.run_line("context ls --format {{.Name}}:{{.Current}}");
-    assert_eq!(left, printed("local:true\nprod:false\n"));
+    let remaining = user.run_line("context ls --format {{.Name}}:{{.Current}}");
+    assert_eq!(remaining, printed("local:true\nprod:false\n"));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn login_and_access_errors_include_hints() {
 
 #[test]
 fn roles_table_explains_use_permission() {
-    let said = User::new().run_line("access roles").stdout;
+    let stdout = User::new().run_line("access roles").stdout;
     let deployer = "deployer    s u         s r u w x   s r w x     s         s         -         -         s u x\n";
-    assert!(said.contains(deployer) && said.contains("'use' keeps a value out of"), "{said}");
+    assert!(stdout.contains(deployer) && stdout.contains("'use' keeps a value out of"), "{stdout}");
 }

@@ -86,9 +86,9 @@ impl Fake {
             .enable_all()
             .build()
             .expect("build the runtime");
-        let entered = runtime.enter();
+        let guard = runtime.enter();
         let listener = UnixListener::bind(scratch.path("fake.sock")).expect("bind the socket");
-        drop(entered);
+        drop(guard);
         runtime.spawn(serve(listener, FakeService(Arc::clone(&state))));
         Self { scratch, state, _runtime: runtime }
     }
@@ -107,25 +107,25 @@ impl Fake {
     }
 }
 
-/// Returns a shell script that stands in for `cofferd`. It writes its arguments to `notes`, and
+/// Returns a shell script that stands in for `cofferd`. It writes its arguments to `args_file`, and
 /// makes its socket path a symlink to `socket`.
-pub(crate) fn daemon_script(socket: &Path, notes: &Path) -> String {
+pub(crate) fn daemon_script(socket: &Path, args_file: &Path) -> String {
     format!(
         "#!/bin/sh\necho \"$@\" > {}\n\
          while [ \"$1\" != --run-dir ]; do shift; done\n\
          mkdir -p \"$2\" && ln -s {} \"$2/coffer.sock\" && exec sleep 1000\n",
-        notes.display(),
+        args_file.display(),
         socket.display()
     )
 }
 
-async fn serve(listener: UnixListener, answers: FakeService) {
+async fn serve(listener: UnixListener, service: FakeService) {
     let incoming = stream::unfold(listener, |listener| async {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
         Some((accepted, listener))
     });
     let server = tonic::transport::Server::builder();
-    server.serve_with_incoming(answers, Box::pin(incoming)).await.expect("the fake daemon failed");
+    server.serve_with_incoming(service, Box::pin(incoming)).await.expect("the fake daemon failed");
 }
 
 #[derive(Clone)]
@@ -147,17 +147,17 @@ impl Service<http::Request<Body>> for FakeService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let answers = self.clone();
+        let service = self.clone();
         match request.uri().path().split('/').nth(1) {
-            Some("coffer.v1.Swarm") => SwarmServer::new(answers).call(request),
-            Some("coffer.v1.Tokens") => TokensServer::new(answers).call(request),
-            Some("coffer.v1.Nodes") => NodesServer::new(answers).call(request),
-            Some("coffer.v1.Secrets") => SecretsServer::new(answers).call(request),
-            Some("coffer.v1.Configs") => ConfigsServer::new(answers).call(request),
-            Some("coffer.v1.Events") => EventsServer::new(answers).call(request),
-            Some("coffer.v1.Audit") => AuditServer::new(answers).call(request),
-            Some("coffer.v1.Certs") => CertsServer::new(answers).call(request),
-            _ => ServicesServer::new(answers).call(request),
+            Some("coffer.v1.Swarm") => SwarmServer::new(service).call(request),
+            Some("coffer.v1.Tokens") => TokensServer::new(service).call(request),
+            Some("coffer.v1.Nodes") => NodesServer::new(service).call(request),
+            Some("coffer.v1.Secrets") => SecretsServer::new(service).call(request),
+            Some("coffer.v1.Configs") => ConfigsServer::new(service).call(request),
+            Some("coffer.v1.Events") => EventsServer::new(service).call(request),
+            Some("coffer.v1.Audit") => AuditServer::new(service).call(request),
+            Some("coffer.v1.Certs") => CertsServer::new(service).call(request),
+            _ => ServicesServer::new(service).call(request),
         }
     }
 }
@@ -171,8 +171,8 @@ fn answer<T>(message: T) -> RpcResult<T> {
 
 impl Swarm for FakeService {
     async fn init(&self, _: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
-        let was = std::mem::replace(&mut self.state().initialized, true);
-        if was {
+        let was_initialized = std::mem::replace(&mut self.state().initialized, true);
+        if was_initialized {
             return Err(Status::unavailable("This node is already part of a swarm."));
         }
         answer(v1::InitResponse {
@@ -189,9 +189,9 @@ impl Swarm for FakeService {
         &self,
         request: Request<v1::UpdateSwarmRequest>,
     ) -> RpcResult<v1::UpdateSwarmResponse> {
-        let is_on = request.into_inner().autolock == Some(true);
+        let autolock = request.into_inner().autolock == Some(true);
         answer(v1::UpdateSwarmResponse {
-            pending_key: is_on.then(|| pending(UNLOCK_KEY)),
+            pending_key: autolock.then(|| pending(UNLOCK_KEY)),
             index: 1,
         })
     }
@@ -251,13 +251,13 @@ impl Swarm for FakeService {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> RpcResult<v1::JoinResponse> {
-        let asked = request.into_inner();
-        if asked.token != "SWMTKN-1-m" {
+        let request = request.into_inner();
+        if request.token != "SWMTKN-1-m" {
             return Err(Status::invalid_argument("invalid join token"));
         }
         let role = v1::NodeRole::Manager.into();
         // Port 1 simulates a manager that cannot reach the joining node.
-        let done = !asked.remote.ends_with(":1");
+        let done = !request.remote.ends_with(":1");
         answer(v1::JoinResponse { node_id: NODE.to_owned(), role, done })
     }
 
@@ -320,9 +320,9 @@ impl Swarm for FakeService {
         &self,
         _: Request<v1::KeyStatusRequest>,
     ) -> RpcResult<Self::WatchKeysStream> {
-        let all = self.state().keys.clone().into_iter();
-        let all = all.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
-        answer(Box::pin(stream::iter(all).chain(stream::pending())))
+        let statuses = self.state().keys.clone().into_iter();
+        let statuses = statuses.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
+        answer(Box::pin(stream::iter(statuses).chain(stream::pending())))
     }
 
     async fn join_tokens(

@@ -19,7 +19,7 @@ type Page = (&'static str, u16, &'static str);
 /// The request line and headers of each request received.
 type RequestLog = Arc<Mutex<Vec<String>>>;
 
-fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &RequestLog) {
+fn answer(mut stream: impl Read + Write, pages: &[Page], requests: &RequestLog) {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count == 1) {
@@ -27,25 +27,25 @@ fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &RequestLog) {
     }
     let head = String::from_utf8(head).expect("the request should be UTF-8");
     let path = head.split(' ').nth(1).unwrap_or_default();
-    let page = pages.iter().find(|(known, ..)| *known == path);
+    let page = pages.iter().find(|(page_path, ..)| *page_path == path);
     let (_, status, text) = page.copied().unwrap_or(("", 404, "{\"errors\":[]}"));
     let length = text.len();
-    let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n\r\n{text}");
-    asked.lock().expect("the lock is not poisoned").push(head);
+    let response = format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n\r\n{text}");
+    requests.lock().expect("the lock is not poisoned").push(head);
     // Ignore write errors, since the client may have disconnected.
-    stream.write_all(answer.as_bytes()).ok();
+    stream.write_all(response.as_bytes()).ok();
 }
 
 /// Serves `pages` for the rest of the test, and returns the address and request log.
 fn serve(pages: &'static [Page]) -> (String, RequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind a free port");
     let address = format!("http://{}", listener.local_addr().expect("the listener has an address"));
-    let asked = RequestLog::default();
-    let noted = Arc::clone(&asked);
+    let requests = RequestLog::default();
+    let server_log = Arc::clone(&requests);
     thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| answer(stream, pages, &noted));
+        listener.incoming().flatten().for_each(|stream| answer(stream, pages, &server_log));
     });
-    (address, asked)
+    (address, requests)
 }
 
 /// Returns the expected result of an import in which one value failed.
@@ -87,8 +87,8 @@ fn existing_secrets_change_only_with_rotate() {
     let fake = Fake::start();
     let import = |args: &[&str]| {
         let import = ["import", "env", "--format", "{{.Name}} {{.Result}}"];
-        let all = [&import[..], args, &["-"]].concat();
-        fake.run(&all, b"DB=two\nNEW=x")
+        let full_args = [&import[..], args, &["-"]].concat();
+        fake.run(&full_args, b"DB=two\nNEW=x")
     };
     assert_eq!(fake.run(&["secret", "create", "db", "-"], b"one").code, Some(0));
     for (args, expected) in [
@@ -122,12 +122,12 @@ fn dir_import_creates_one_secret_per_file() {
     }
     fs::create_dir(scratch.path("more")).unwrap();
     symlink("/etc/hostname", scratch.path("link")).unwrap();
-    let folder = scratch.path("").display().to_string();
+    let dir = scratch.path("").display().to_string();
     let lines = ".hidden||skipped|a hidden file\nechoed|echoed|created|it ends with a newline, which was kept\nkey|key|created|\nlink||skipped|a symlink that points outside the directory\nmore||skipped|a directory: import it separately\nnone|none|skipped|it is empty\n";
-    assert_eq!(fake.run(&["import", "dir", "--format", LINES, &folder], b""), printed(lines));
+    assert_eq!(fake.run(&["import", "dir", "--format", LINES, &dir], b""), printed(lines));
     assert_eq!(fake.state().secrets["echoed"].values[&1], b"b\n");
     scratch.file("more/key", b"d");
-    assert_eq!(fake.run(&["import", "dir", "--recursive", &folder], b"").stderr, "");
+    assert_eq!(fake.run(&["import", "dir", "--recursive", &dir], b"").stderr, "");
     assert_eq!(fake.state().secrets["more/key"].values[&1], b"d");
 }
 
@@ -150,10 +150,10 @@ const KV: &[Page] = &[
 #[test]
 fn vault_import_without_metadata_copies_current_objects() {
     let fake = Fake::start();
-    let (address, asked) = serve(KV);
+    let (address, requests) = serve(KV);
     let import = |mount: &str, path: &str| {
-        let place = ["--address", &address, "--token-file", "-", "--mount", mount, path];
-        fake.run(&[&["import", "vault", "--format", LINES][..], &place].concat(), b"t0k\n")
+        let source_args = ["--address", &address, "--token-file", "-", "--mount", mount, path];
+        fake.run(&[&["import", "vault", "--format", LINES][..], &source_args].concat(), b"t0k\n")
     };
     let lines = "app/db|kv/app/db|created|current value only: the token may not read its metadata\napp/old||skipped|it was deleted\napp/sub/x||failed|permission denied\n";
     assert_eq!(import("kv", "app"), one_failed(lines));
@@ -161,12 +161,12 @@ fn vault_import_without_metadata_copies_current_objects() {
     let state = fake.state();
     assert_eq!(state.secrets["kv/app/db"].values[&1], br#"{"password":"p\n","port":1}"#);
     drop(state);
-    let missing = import("kv", "kv/app").stderr;
-    assert!(missing.starts_with("there is nothing to import in kv/kv/app"), "{missing}");
-    let refused = import("none", "/").stderr;
-    assert_eq!(refused, format!("{address}: permission denied\n"));
-    let asked = asked.lock().unwrap();
-    assert!(asked.iter().all(|head| head.contains("x-vault-token: t0k\r\n")), "{asked:?}");
+    let stderr = import("kv", "kv/app").stderr;
+    assert!(stderr.starts_with("there is nothing to import in kv/kv/app"), "{stderr}");
+    let stderr = import("none", "/").stderr;
+    assert_eq!(stderr, format!("{address}: permission denied\n"));
+    let requests = requests.lock().unwrap();
+    assert!(requests.iter().all(|head| head.contains("x-vault-token: t0k\r\n")), "{requests:?}");
 }
 
 const SWARM: &[Page] = &[
@@ -182,20 +182,20 @@ const SWARM: &[Page] = &[
 fn docker_dry_run_sends_only_get_requests() {
     let fake = Fake::start();
     let scratch = Scratch::new();
-    let asked = RequestLog::default();
+    let requests = RequestLog::default();
     let listener = UnixListener::bind(scratch.path("docker.sock")).unwrap();
-    let noted = Arc::clone(&asked);
+    let server_log = Arc::clone(&requests);
     thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| answer(stream, SWARM, &noted));
+        listener.incoming().flatten().for_each(|stream| answer(stream, SWARM, &server_log));
     });
     let socket = format!("unix://{}", scratch.path("docker.sock").display());
     let import = |args: &[&str]| {
-        let place = ["import", "docker", "--dry-run", "--docker-host", &socket, "--format", LINES];
-        fake.run(&[&place[..], args].concat(), b"")
+        let base_args = ["import", "docker", "--dry-run", "--docker-host", &socket, "--format", LINES];
+        fake.run(&[&base_args[..], args].concat(), b"")
     };
-    let all = "config web|web|new|\nsecret api|api|new|\nsecret db|db|new|\n";
-    assert_eq!(import(&["--configs"]), printed(all));
+    let full_report = "config web|web|new|\nsecret api|api|new|\nsecret db|db|new|\n";
+    assert_eq!(import(&["--configs"]), printed(full_report));
     let lines = "other||failed|not found in the old swarm\nsecret db|db|new|\n";
     assert_eq!(import(&["db", "other"]), one_failed(lines));
-    assert!(asked.lock().unwrap().iter().all(|head| head.starts_with("GET ")));
+    assert!(requests.lock().unwrap().iter().all(|head| head.starts_with("GET ")));
 }

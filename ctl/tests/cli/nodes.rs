@@ -13,20 +13,20 @@ fn join_reads_token_from_flag_or_stdin() {
     assert_eq!(fake.run(&join("-", "10.0.0.1:2377"), b"SWMTKN-1-m\n"), joined);
     let refused = failed("", "Error response from daemon: invalid join token\n");
     assert_eq!(fake.run(&join("other", "10.0.0.1:2377"), b""), refused);
-    let late = fake.run(&join("SWMTKN-1-m", "10.0.0.1:1"), b"");
-    assert_eq!(late.code, Some(1));
-    assert!(late.stderr.contains("Timeout was reached before node joined."), "{late:?}");
+    let timed_out = fake.run(&join("SWMTKN-1-m", "10.0.0.1:1"), b"");
+    assert_eq!(timed_out.code, Some(1));
+    assert!(timed_out.stderr.contains("Timeout was reached before node joined."), "{timed_out:?}");
 }
 
 #[test]
 fn missing_or_oversized_token_is_rejected_locally() {
     let fake = Fake::start();
-    let none = fake.run(&["swarm", "join", "10.0.0.1:2377"], b"");
-    assert!(none.code == Some(1) && none.stderr.contains("a join token is required"), "{none:?}");
-    let long = fake.run(&["swarm", "join", "--token", "-", "10.0.0.1:2377"], &[b'a'; 5_000]);
+    let no_token = fake.run(&["swarm", "join", "10.0.0.1:2377"], b"");
+    assert!(no_token.code == Some(1) && no_token.stderr.contains("a join token is required"), "{no_token:?}");
+    let too_long = fake.run(&["swarm", "join", "--token", "-", "10.0.0.1:2377"], &[b'a'; 5_000]);
     assert!(
-        long.code == Some(1) && long.stderr.contains("token on standard input is too long"),
-        "{long:?}"
+        too_long.code == Some(1) && too_long.stderr.contains("token on standard input is too long"),
+        "{too_long:?}"
     );
 }
 
@@ -41,10 +41,10 @@ fn leave_requires_force() {
 #[test]
 fn token_rotation_output_matches_docker() {
     let fake = Fake::start();
-    let shown = "Successfully rotated worker join token.\n\n\
+    let expected = "Successfully rotated worker join token.\n\n\
                  To add a worker to this swarm, run the following command:\n\n    \
                  coffer swarm join --token SWMTKN-1-w2 127.0.0.1:2377\n\n";
-    assert_eq!(fake.run(&["swarm", "join-token", "--rotate", "worker"], b""), printed(shown));
+    assert_eq!(fake.run(&["swarm", "join-token", "--rotate", "worker"], b""), printed(expected));
     let quiet = fake.run(&["swarm", "join-token", "--rotate", "-q", "manager"], b"");
     assert_eq!(quiet, printed("SWMTKN-1-m2\n"));
 }
@@ -53,11 +53,11 @@ fn token_rotation_output_matches_docker() {
 fn reenroll_prints_join_token_only_for_workers() {
     let fake = Fake::start();
     let manager = fake.run(&["node", "reenroll", "host"], b"");
-    let may = "can rejoin automatically for 24 hours, using its existing files.\n";
-    assert!(manager.code == Some(0) && manager.stdout.ends_with(may), "{manager:?}");
+    let notice = "can rejoin automatically for 24 hours, using its existing files.\n";
+    assert!(manager.code == Some(0) && manager.stdout.ends_with(notice), "{manager:?}");
     let worker = fake.run(&["node", "reenroll", "hand"], b"");
     let join = "    coffer swarm join --token SWMTKN-1-again 127.0.0.1:2377\n";
-    assert!(worker.stdout.contains(may) && worker.stdout.contains(join), "{worker:?}");
+    assert!(worker.stdout.contains(notice) && worker.stdout.contains(join), "{worker:?}");
     let quiet = fake.run(&["node", "reenroll", "-q", "hand"], b"");
     assert_eq!(quiet, printed("SWMTKN-1-again\n"));
 }
@@ -72,11 +72,11 @@ fn node_confirm_sends_the_reported_hostname() {
 #[test]
 fn nodes_filter_by_engine_and_node_labels() {
     let fake = Fake::start();
-    let all = printed(&format!("{NODE}\n"));
+    let all_nodes = printed(&format!("{NODE}\n"));
     for (filter, expected) in [
-        ("label=rack=7", &all),
+        ("label=rack=7", &all_nodes),
         ("label=disk", &printed("")),
-        ("node.label=disk=ssd", &all),
+        ("node.label=disk=ssd", &all_nodes),
         ("node.label=rack", &printed("")),
     ] {
         let run = fake.run(&["node", "ls", "-q", "--filter", filter], b"");
@@ -114,10 +114,10 @@ fn node_update_sends_changes_and_prints_reference() {
         (None, &["a".to_owned()][..])
     );
     assert_eq!(updates[1].label_add.get("c").map(String::as_str), Some(""));
-    let wrong = fake.run(&["node", "update", "--availability", "gone", "host"], b"");
+    let invalid = fake.run(&["node", "update", "--availability", "gone", "host"], b"");
     assert!(
-        wrong.code == Some(1) && wrong.stderr.contains("invalid availability gone"),
-        "{wrong:?}"
+        invalid.code == Some(1) && invalid.stderr.contains("invalid availability gone"),
+        "{invalid:?}"
     );
 }
 
@@ -152,10 +152,10 @@ fn node_inspect_matches_docker_format() {
     let run = fake.run(&["node", "inspect", "nobody"], b"");
     assert_eq!(run, failed("[]\n", "Error response from daemon: node nobody not found\n"));
     let run = fake.run(&["node", "inspect", "--pretty", "host", "nobody", "hand"], b"");
-    let (host, hand) =
+    let (manager, worker) =
         run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");
-    assert!(host.contains("Hostname:           host\n") && host.contains("manager"), "{host}");
-    assert!(hand.contains("Hostname:           hand\n") && hand.contains("worker"), "{hand}");
+    assert!(manager.contains("Hostname:           host\n") && manager.contains("manager"), "{manager}");
+    assert!(worker.contains("Hostname:           hand\n") && worker.contains("worker"), "{worker}");
     assert_eq!(run.stderr, "Error response from daemon: node nobody not found\n");
 }
 

@@ -34,16 +34,16 @@ fn read_writes_exact_bytes_to_pipe_or_private_file() {
     assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"one".to_vec(), 0o600));
     let link = scratch.path("link");
     symlink(&file, &link).unwrap();
-    let refused = format!("cannot write {}: it is not a regular file\n", link.display());
+    let message = format!("cannot write {}: it is not a regular file\n", link.display());
     let run = fake.run(&["secret", "read", "a", "-o", link.to_str().unwrap()], b"");
-    assert_eq!(run, failed("", &refused));
+    assert_eq!(run, failed("", &message));
 }
 
 #[test]
 #[ignore = "needs the script program: run .ci/run"]
 fn read_to_terminal_requires_show() {
     let fake = fake_with(&[("a", b"horse\x1b[2J")]);
-    let screen = |flag: &str| {
+    let terminal_output = |flag: &str| {
         let coffer = env!("CARGO_BIN_EXE_coffer");
         let socket = fake.socket();
         let line = format!("'{coffer}' -H 'unix://{}' secret read a {flag}", socket.display());
@@ -52,8 +52,8 @@ fn read_to_terminal_requires_show() {
         script.args(["-qec", &line, "/dev/null"]);
         run(script, b"").stdout
     };
-    assert!(screen("").starts_with("refusing to print a secret to the terminal; add --show"));
-    assert_eq!(screen("--show"), "horse [2J\r\n");
+    assert!(terminal_output("").starts_with("refusing to print a secret to the terminal; add --show"));
+    assert_eq!(terminal_output("--show"), "horse [2J\r\n");
 }
 
 /// Runs `coffer secret edit a` with a shell command as the editor.
@@ -69,9 +69,9 @@ fn secret_edit_uses_tmpfs_and_adds_no_newline() {
     let fake = fake_with(&[("a", b"one")]);
     assert_eq!(edit(&fake, "echo two >"), printed("a version 2\n"));
     assert_eq!(fake.state().secrets["a"].values[&2], b"two");
-    let same = "a already has this value: nothing was changed\n";
-    assert_eq!(edit(&fake, "echo two >"), printed(same));
-    assert_eq!(edit(&fake, "stat -f -c %T"), printed(&format!("tmpfs\n{same}")));
+    let unchanged = "a already has this value: nothing was changed\n";
+    assert_eq!(edit(&fake, "echo two >"), printed(unchanged));
+    assert_eq!(edit(&fake, "stat -f -c %T"), printed(&format!("tmpfs\n{unchanged}")));
 }
 
 #[test]
@@ -87,9 +87,9 @@ fn conflicting_secret_edit_is_discarded() {
     let fake = fake_with(&[("a", b"one")]);
     let coffer = env!("CARGO_BIN_EXE_coffer");
     let socket = fake.socket();
-    let other =
+    let rotate_command =
         format!("printf other | '{coffer}' -H 'unix://{}' secret rotate a -", socket.display());
-    let run = edit(&fake, &format!("{other} >/dev/null && printf mine >\"$1\" && echo"));
+    let run = edit(&fake, &format!("{rotate_command} >/dev/null && printf mine >\"$1\" && echo"));
     assert_eq!(run.stderr, "Error response from daemon: update out of sequence\n");
     let file = Path::new(run.stdout.trim());
     assert!(file.ends_with("a") && !file.parent().unwrap().exists(), "{}", run.stdout);
@@ -102,9 +102,9 @@ fn exec_sets_variables_and_forwards_exit_code() {
     let exec = |line: &str, script: &str| {
         fake.run(&[line.split(' ').collect(), vec![script]].concat(), b"")
     };
-    let all = "exec --secret A=a --secret B=b@1 --secret C=c -- sh -c";
-    let ended = Run { code: Some(7), ..printed("1,2 2,3\n") };
-    assert_eq!(exec(all, "echo \"$A,$B,$C\"; exit 7"), ended);
+    let exec_line = "exec --secret A=a --secret B=b@1 --secret C=c -- sh -c";
+    let expected = Run { code: Some(7), ..printed("1,2 2,3\n") };
+    assert_eq!(exec(exec_line, "echo \"$A,$B,$C\"; exit 7"), expected);
     for (line, code, text) in [
         ("exec --secret A=a --", 127, "cannot run /nowhere: no such file"),
         ("exec --secret A=a --secret A=b --", 1, "the variable A is specified more than once"),
@@ -129,20 +129,20 @@ fn export_round_trips_through_age_tar_and_import() {
     let file = scratch.path("export");
     let recipient = identity.to_public().to_string();
     let path = file.to_str().unwrap();
-    let said = fake.stdout_of(&["export", "-r", &recipient, "-o", path, "-f", "name=s-"], b"");
-    assert_eq!((said, mode(&file)), (format!("Exported 3 secrets to {path}.\n"), 0o600));
-    let sealed = age::Decryptor::new(fs::File::open(&file).unwrap()).unwrap();
+    let stdout = fake.stdout_of(&["export", "-r", &recipient, "-o", path, "-f", "name=s-"], b"");
+    assert_eq!((stdout, mode(&file)), (format!("Exported 3 secrets to {path}.\n"), 0o600));
+    let decryptor = age::Decryptor::new(fs::File::open(&file).unwrap()).unwrap();
     let (mut archive, key): (_, &dyn age::Identity) = (Vec::new(), &identity);
-    sealed.decrypt([key].into_iter()).unwrap().read_to_end(&mut archive).unwrap();
-    let folder = scratch.path("opened");
+    decryptor.decrypt([key].into_iter()).unwrap().read_to_end(&mut archive).unwrap();
+    let dir = scratch.path("opened");
     let mut tar = Command::new("tar");
-    fs::create_dir(&folder).unwrap();
-    tar.arg("-xC").arg(&folder);
+    fs::create_dir(&dir).unwrap();
+    tar.arg("-xC").arg(&dir);
     assert_eq!(run(tar, &archive), printed(""));
-    let other = Fake::start();
-    other.stdout_of(&["import", "dir", folder.to_str().unwrap()], b"");
-    let state = other.state();
-    let imported = state.secrets.iter().map(|(name, one)| (name.as_str(), &one.values[&1][..]));
+    let destination = Fake::start();
+    destination.stdout_of(&["import", "dir", dir.to_str().unwrap()], b"");
+    let state = destination.state();
+    let imported = state.secrets.iter().map(|(name, secret)| (name.as_str(), &secret.values[&1][..]));
     assert!(imported.eq(values));
 }
 

@@ -160,9 +160,9 @@ fn help_and_version_exit_successfully() {
 #[test]
 fn bare_command_group_lists_subcommands() {
     let groups = ["secret", "config", "swarm", "node", "service"];
-    let typed = groups.iter().map(std::slice::from_ref).chain([&[][..]]);
-    for args in typed {
-        let whole = ["coffer"].iter().chain(args).copied().collect::<Vec<_>>().join(" ");
+    let arg_lists = groups.iter().map(std::slice::from_ref).chain([&[][..]]);
+    for args in arg_lists {
+        let command_line = ["coffer"].iter().chain(args).copied().collect::<Vec<_>>().join(" ");
         let mut bare = coffer();
         bare.args(args);
         let mut with_host = coffer();
@@ -171,12 +171,12 @@ fn bare_command_group_lists_subcommands() {
             let run = run(command, b"");
             assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
             let heading = if args.is_empty() { "Vault commands" } else { "Commands" };
-            let usage = format!("Usage: {whole} [OPTIONS] <COMMAND>\n\n{heading}:\n");
+            let usage = format!("Usage: {command_line} [OPTIONS] <COMMAND>\n\n{heading}:\n");
             assert!(run.stdout.contains(&usage), "{args:?}: {}", run.stdout);
         }
         let run = refused(args);
         assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "-H and {args:?}");
-        assert!(run.stdout.contains(&format!("Usage: {whole} [OPTIONS]")), "{}", run.stdout);
+        assert!(run.stdout.contains(&format!("Usage: {command_line} [OPTIONS]")), "{}", run.stdout);
     }
 }
 
@@ -194,9 +194,9 @@ fn assert_refused(table: &[(&[&str], &str)]) {
 #[test]
 fn invalid_secret_values_are_rejected() {
     let scratch = Scratch::new();
-    let empty = scratch.file("empty", b"").display().to_string();
-    let large = scratch.file("large", &vec![b'x'; 512_000]).display().to_string();
-    let folder = scratch.path("").display().to_string();
+    let empty_file = scratch.file("empty", b"").display().to_string();
+    let large_file = scratch.file("large", &vec![b'x'; 512_000]).display().to_string();
+    let dir = scratch.path("").display().to_string();
     assert_refused(&[
         (
             &["secret", "create", "a"],
@@ -211,13 +211,13 @@ fn invalid_secret_values_are_rejected() {
             "error reading from nofile: open nofile: no such file or directory",
         ),
         (&["secret", "create", "a", "-"], "error reading from STDIN: data is empty"),
-        (&["secret", "create", "a", &empty], &format!("error reading from {empty}: data is empty")),
+        (&["secret", "create", "a", &empty_file], &format!("error reading from {empty_file}: data is empty")),
         (
-            &["secret", "rotate", "a", &folder],
-            &format!("error reading from {folder}: read {folder}: is a directory"),
+            &["secret", "rotate", "a", &dir],
+            &format!("error reading from {dir}: read {dir}: is a directory"),
         ),
         (
-            &["secret", "create", "a", &large],
+            &["secret", "create", "a", &large_file],
             "secret data must be larger than 0 and less than 512000 bytes",
         ),
     ]);
@@ -226,7 +226,7 @@ fn invalid_secret_values_are_rejected() {
 #[test]
 fn invalid_config_values_get_docker_errors() {
     let scratch = Scratch::new();
-    let large = scratch.file("large", &vec![b'x'; 1_024_000]).display().to_string();
+    let large_file = scratch.file("large", &vec![b'x'; 1_024_000]).display().to_string();
     assert_refused(&[
         (
             &["config", "create", "a"],
@@ -254,7 +254,7 @@ fn invalid_config_values_get_docker_errors() {
             "Error reading content from \"-\": error reading from STDIN: data is empty",
         ),
         (
-            &["config", "create", "a", &large],
+            &["config", "create", "a", &large_file],
             "config data must be larger than 0 and less than 1024000 bytes",
         ),
     ]);
@@ -290,15 +290,15 @@ fn ambiguous_version_changes_are_rejected() {
 
 #[test]
 fn invalid_formats_and_filters_are_rejected() {
-    let not_understood = "template parsing error: '{{if .ID}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text";
+    let template_error = "template parsing error: '{{if .ID}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text";
     assert_refused(&[
         (
             &["secret", "inspect", "--pretty", "-f", "{{.ID}}", "a"],
             "cannot supply extra formatting options to the pretty template",
         ),
-        (&["secret", "ls", "--format", "{{if .ID}}x{{end}}"], not_understood),
-        (&["config", "versions", "--format", "{{if .ID}}x{{end}}", "a"], not_understood),
-        (&["events", "--format", "{{if .ID}}x{{end}}"], not_understood),
+        (&["secret", "ls", "--format", "{{if .ID}}x{{end}}"], template_error),
+        (&["config", "versions", "--format", "{{if .ID}}x{{end}}", "a"], template_error),
+        (&["events", "--format", "{{if .ID}}x{{end}}"], template_error),
         (
             &["audit", "--since", "1h", "--until", "2h"],
             "--until is before --since, so no record can match",
@@ -338,7 +338,7 @@ fn invalid_swarm_and_service_options_are_rejected() {
 
 #[test]
 fn invalid_host_urls_are_rejected() {
-    let long = format!("unix:///{}", "p".repeat(200));
+    let long_url = format!("unix:///{}", "p".repeat(200));
     for (host, expected) in [
         (
             "tcp://127.0.0.1:2375",
@@ -346,12 +346,12 @@ fn invalid_host_urls_are_rejected() {
              unix:///run/coffer/coffer.sock; for another machine, see 'coffer login --help'",
         ),
         ("/a.sock", "invalid host '/a.sock': write it as a URL, unix:///a.sock"),
-        (&long, "invalid host: the socket path is 201 bytes long, but the limit is 107"),
+        (&long_url, "invalid host: the socket path is 201 bytes long, but the limit is 107"),
     ] {
-        for by_flag in [true, false] {
+        for use_flag in [true, false] {
             let mut command = coffer();
             command.args(["secret", "ls"]);
-            if by_flag {
+            if use_flag {
                 command.args(["-H", host]);
             } else {
                 command.env("COFFER_HOST", host);
@@ -365,16 +365,16 @@ fn invalid_host_urls_are_rejected() {
 #[test]
 fn unreachable_daemon_error_includes_hint() {
     let scratch = Scratch::new();
-    let dead = scratch.path("dead.sock");
-    drop(UnixListener::bind(&dead).unwrap());
-    let plain = scratch.file("plain.sock", b"text");
-    let none = scratch.path("none.sock");
-    let start = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
-    let elsewhere = "pass the path to cofferd's socket with -H";
+    let dead_socket = scratch.path("dead.sock");
+    drop(UnixListener::bind(&dead_socket).unwrap());
+    let plain_file = scratch.file("plain.sock", b"text");
+    let missing_socket = scratch.path("none.sock");
+    let start_hint = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
+    let path_hint = "pass the path to cofferd's socket with -H";
     for (socket, reason, advice) in [
-        (&dead, "connection refused", start),
-        (&none, "no such socket", start),
-        (&plain, "it is not a socket", elsewhere),
+        (&dead_socket, "connection refused", start_hint),
+        (&missing_socket, "no such socket", start_hint),
+        (&plain_file, "it is not a socket", path_hint),
     ] {
         let run = run_at(socket, &["secret", "ls"], b"");
         let text =
@@ -416,24 +416,24 @@ fn non_grpc_listener_is_reported() {
     ] {
         let socket = scratch.path(name);
         let listener = UnixListener::bind(&socket).unwrap();
-        let stranger = thread::spawn(move || {
+        let server = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.write_all(greeting).unwrap();
             // Keep the connection open until the client closes it.
             std::io::copy(&mut stream, &mut std::io::sink()).ok();
         });
         let run = run_at(&socket, &["secret", "ls"], b"");
-        stranger.join().unwrap();
+        server.join().unwrap();
         assert_invalid_response(&run, &socket);
     }
 }
 
 fn assert_invalid_response(run: &Run, socket: &Path) {
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""));
-    let start = format!("no valid response from unix://{}: ", socket.display());
-    assert!(run.stderr.starts_with(&start), "{}", run.stderr);
-    let end = "; make sure this is cofferd's socket, and check its log\n";
-    assert!(run.stderr.ends_with(end), "{}", run.stderr);
+    let prefix = format!("no valid response from unix://{}: ", socket.display());
+    assert!(run.stderr.starts_with(&prefix), "{}", run.stderr);
+    let suffix = "; make sure this is cofferd's socket, and check its log\n";
+    assert!(run.stderr.ends_with(suffix), "{}", run.stderr);
 }
 
 #[test]
@@ -441,8 +441,8 @@ fn closed_connection_is_reported() {
     let scratch = Scratch::new();
     let socket = scratch.path("short.sock");
     let listener = UnixListener::bind(&socket).unwrap();
-    let stranger = thread::spawn(move || drop(listener.accept().unwrap()));
+    let server = thread::spawn(move || drop(listener.accept().unwrap()));
     let run = run_at(&socket, &["secret", "ls"], b"");
-    stranger.join().unwrap();
+    server.join().unwrap();
     assert_invalid_response(&run, &socket);
 }

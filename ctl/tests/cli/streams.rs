@@ -20,11 +20,11 @@ fn event(index: u64, kind: &str, action: &str) -> v1::Event {
 }
 
 /// Starts a fake cluster with the given event history.
-fn with_events(events: &[v1::Event], end: bool) -> Fake {
+fn with_events(events: &[v1::Event], closes_stream: bool) -> Fake {
     let fake = Fake::start();
     assert_eq!(fake.run(&["cluster", "init"], b"").code, Some(0));
     fake.state().events = events.to_vec();
-    fake.state().closes_event_stream = end;
+    fake.state().closes_event_stream = closes_stream;
     fake
 }
 
@@ -44,15 +44,15 @@ fn line(kind: &str, action: &str, index: u64) -> String {
 #[test]
 fn events_after_index_are_printed() {
     // The output is the same whether the daemon closes the stream or leaves it open.
-    for end in [true, false] {
-        let fake = with_events(&some_events(), end);
+    for closes_stream in [true, false] {
+        let fake = with_events(&some_events(), closes_stream);
         let run = fake.run(&["events", "--since", "5", "--no-follow"], b"");
         let lines = [
             line("config", "create", 6),
             line("secret", "update", 6),
             line("service", "remove", 9),
         ];
-        assert_eq!(run, printed(&lines.concat()), "the stream ends: {end}");
+        assert_eq!(run, printed(&lines.concat()), "the stream ends: {closes_stream}");
     }
 }
 
@@ -69,9 +69,9 @@ fn events_are_filtered_and_formatted() {
         ),
         (&["-f", "type=node"], ""),
     ] {
-        let whole =
+        let full_args =
             [&["events", "--since", "0", "--no-follow", "--format", template], args].concat();
-        assert_eq!(fake.run(&whole, b""), printed(expected), "{args:?}");
+        assert_eq!(fake.run(&full_args, b""), printed(expected), "{args:?}");
     }
     let json = fake.run(&["events", "--since", "6", "--no-follow", "--format", "json"], b"").stdout;
     let expected = "{\"Type\":\"service\",\"Action\":\"remove\",\
@@ -83,28 +83,28 @@ fn events_are_filtered_and_formatted() {
 #[test]
 fn time_range_filters_events_and_warns_about_gaps() {
     // Events are one minute apart, starting at 2020-09-13T12:26:40Z.
-    let at = |minutes: i64| (1_600_000_000 + 60 * minutes) * 1_000_000_000;
-    let numbers = [(1, 0), (2, 1), (3, 2), (4, 3)];
-    let events = numbers
-        .map(|(index, minutes)| v1::Event { at: at(minutes), ..event(index, "node", "update") });
+    let timestamp = |minutes: i64| (1_600_000_000 + 60 * minutes) * 1_000_000_000;
+    let offsets = [(1, 0), (2, 1), (3, 2), (4, 3)];
+    let events = offsets
+        .map(|(index, minutes)| v1::Event { at: timestamp(minutes), ..event(index, "node", "update") });
     let fake = with_events(&events, true);
-    let shown = |since: &str, more: &[&str]| {
-        fake.run(&[&["events", "--format", "{{.Index}}", "--since", since], more].concat(), b"")
+    let events_since = |since: &str, extra_args: &[&str]| {
+        fake.run(&[&["events", "--format", "{{.Index}}", "--since", since], extra_args].concat(), b"")
     };
-    let second = "2020-09-13T12:27:40Z";
-    let third = "2020-09-13T12:28:40Z";
-    assert_eq!(shown(second, &["--no-follow"]), printed("2\n3\n4\n"));
-    assert_eq!(shown(second, &["--until", third]), printed("2\n3\n"));
-    assert_eq!(shown("1d", &["--until", "0s"]), printed(""));
-    let until = ["events", "--format", "{{.Index}}", "--until", second];
-    assert_eq!(fake.run(&until, b""), printed("1\n2\n"));
+    let second_time = "2020-09-13T12:27:40Z";
+    let third_time = "2020-09-13T12:28:40Z";
+    assert_eq!(events_since(second_time, &["--no-follow"]), printed("2\n3\n4\n"));
+    assert_eq!(events_since(second_time, &["--until", third_time]), printed("2\n3\n"));
+    assert_eq!(events_since("1d", &["--until", "0s"]), printed(""));
+    let until_args = ["events", "--format", "{{.Index}}", "--until", second_time];
+    assert_eq!(fake.run(&until_args, b""), printed("1\n2\n"));
 
-    fake.state().forgotten_until = at(0);
-    assert_eq!(shown(second, &["--until", third]), printed("2\n3\n"));
-    let run = shown("2020-09-13T12:26:40Z", &["--until", third]);
-    let said = "This manager has discarded events up to 2020-09-13T12:26:40Z. For older history, run: coffer audit --changes\n";
+    fake.state().forgotten_until = timestamp(0);
+    assert_eq!(events_since(second_time, &["--until", third_time]), printed("2\n3\n"));
+    let run = events_since("2020-09-13T12:26:40Z", &["--until", third_time]);
+    let warning = "This manager has discarded events up to 2020-09-13T12:26:40Z. For older history, run: coffer audit --changes\n";
     assert_eq!((run.code, run.stdout.as_str()), (Some(0), "1\n2\n3\n"));
-    assert_eq!(run.stderr, said);
+    assert_eq!(run.stderr, warning);
 }
 
 #[test]
@@ -141,9 +141,9 @@ fn idle_stream_exits_when_stdout_closes() {
     command.arg("60").arg(coffer().get_program()).args(["events", "--since", "6", "-H"]);
     command.arg(format!("unix://{}", fake.socket().display()));
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut first = String::new();
-    BufReader::new(child.stdout.take().unwrap()).read_line(&mut first).unwrap();
-    assert_eq!(first, line("service", "remove", 9));
+    let mut first_line = String::new();
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut first_line).unwrap();
+    assert_eq!(first_line, line("service", "remove", 9));
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
@@ -193,8 +193,8 @@ fn status(values_left: u64, epochs_kept: &[u32]) -> v1::KeyStatus {
 #[test]
 fn rotate_keys_waits_for_completion() {
     let fake = Fake::start();
-    let going = [status(1_234, &[1, 2]), status(1_234, &[1, 2]), status(0, &[1, 2])];
-    fake.state().keys = going.into_iter().chain([status(0, &[2])]).collect();
+    let in_progress = [status(1_234, &[1, 2]), status(1_234, &[1, 2]), status(0, &[1, 2])];
+    fake.state().keys = in_progress.into_iter().chain([status(0, &[2])]).collect();
     let text = "re-encrypting values with the new data key: 1234 left\n\
                 re-encrypting values with the new data key: 0 left\n\
                 All values now use the new data key. Connected managers destroy the old keys.\n";
@@ -206,18 +206,18 @@ fn rotate_keys_waits_for_completion() {
 fn rotate_keys_can_continue_in_background() {
     let fake = Fake::start();
     fake.state().keys = [status(7, &[1, 2])].into();
-    let going = "re-encrypting values with the new data key: 7 left\n";
-    assert_eq!(fake.run(&["cluster", "rotate-keys", "--detach"], b""), printed(going));
+    let progress = "re-encrypting values with the new data key: 7 left\n";
+    assert_eq!(fake.run(&["cluster", "rotate-keys", "--detach"], b""), printed(progress));
     let mut command = coffer();
     command.args(["cluster", "rotate-keys", "-H"]);
     command.arg(format!("unix://{}", fake.socket().display()));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    assert_eq!(line, going);
+    assert_eq!(line, progress);
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    let mut said = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    let mut stderr = String::new();
+    child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
     let text = "Operation continuing in background, even if cofferd restarts.\n";
-    assert_eq!((child.wait().unwrap().code(), said.as_str()), (Some(0), text));
+    assert_eq!((child.wait().unwrap().code(), stderr.as_str()), (Some(0), text));
 }

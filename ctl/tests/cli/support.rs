@@ -31,8 +31,8 @@ pub(crate) fn run(mut command: Command, input: &[u8]) -> Run {
     stdin.write_all(input).ok();
     drop(stdin);
     let output = child.wait_with_output().expect("wait for the command");
-    let text = |bytes| String::from_utf8(bytes).expect("the output should be UTF-8");
-    Run { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+    let to_text = |bytes| String::from_utf8(bytes).expect("the output should be UTF-8");
+    Run { code: output.status.code(), stdout: to_text(output.stdout), stderr: to_text(output.stderr) }
 }
 
 /// Runs `coffer -H unix://SOCKET ARGS`.

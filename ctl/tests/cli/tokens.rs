@@ -6,34 +6,34 @@ use crate::verbs::{failed, printed};
 #[test]
 fn token_create_prints_join_command_or_bare_token() {
     let fake = Fake::start();
-    let create = |more: &[&str]| {
+    let create = |extra_args: &[&str]| {
         let args = ["cluster", "join-token", "create", "--role"];
-        fake.run(&[&args[..], more].concat(), b"")
+        fake.run(&[&args[..], extra_args].concat(), b"")
     };
     let command = "To add a manager to this cluster, run the following command:\n\n    \
                    coffer cluster join --token SWMTKN-1-f 127.0.0.1:2377\n\n";
-    let how = |lets_in| {
-        let end = "To revoke it, run 'coffer cluster join-token revoke tok3'.\n";
+    let expected = |validity| {
+        let revoke_hint = "To revoke it, run 'coffer cluster join-token revoke tok3'.\n";
         printed(&format!(
-            "{command}This token is shown only once. It is valid for {lets_in}.\n{end}"
+            "{command}This token is shown only once. It is valid for {validity}.\n{revoke_hint}"
         ))
     };
-    assert_eq!(create(&["manager"]), how("any number of nodes for 24 hours"));
-    let twice = create(&["manager", "--ttl", "30m", "--uses", "2"]);
-    assert_eq!(twice, how("2 nodes for 30 minutes"));
-    let endless = create(&["manager", "--ttl", "0", "--uses", "1"]);
-    assert_eq!(endless, how("one node until it is revoked"));
+    assert_eq!(create(&["manager"]), expected("any number of nodes for 24 hours"));
+    let two_uses = create(&["manager", "--ttl", "30m", "--uses", "2"]);
+    assert_eq!(two_uses, expected("2 nodes for 30 minutes"));
+    let no_expiry = create(&["manager", "--ttl", "0", "--uses", "1"]);
+    assert_eq!(no_expiry, expected("one node until it is revoked"));
     assert_eq!(create(&["worker", "-q"]), printed("SWMTKN-1-f\n"));
 }
 
 #[test]
 fn tokens_are_listed_newest_first_without_secrets() {
     let fake = Fake::start();
-    let ls = |more: &[&str]| fake.run(&[&["cluster", "join-token", "ls"][..], more].concat(), b"");
+    let ls = |extra_args: &[&str]| fake.run(&[&["cluster", "join-token", "ls"][..], extra_args].concat(), b"");
     assert_eq!(ls(&["-q"]), printed("tok2\ntok1\n"));
     let format = "{{.ID}} {{.Role}} {{.Status}} {{.Uses}} {{.Expires}}";
-    let listed = "tok2 worker used up 2/2 never\ntok1 manager good 0 never\n";
-    assert_eq!(ls(&["--format", format]), printed(listed));
+    let rows = "tok2 worker used up 2/2 never\ntok1 manager good 0 never\n";
+    assert_eq!(ls(&["--format", format]), printed(rows));
     let table = ls(&[]).stdout;
     assert!(
         table.starts_with("ID        ROLE      STATUS    USES      EXPIRES   CREATED"),
@@ -59,15 +59,15 @@ fn revoke_continues_after_error() {
 #[test]
 fn invalid_token_options_are_rejected_locally() {
     let fake = Fake::start();
-    for (more, text) in [
+    for (extra_args, text) in [
         (&["--role", "leader"][..], "unknown role leader"),
         (&[], "--role <ROLE>"),
         (&["--role", "worker", "--ttl", "tomorrow"], "expected a duration such as 90s"),
         (&["--role", "worker", "--uses", "0"], "--uses <N>"),
     ] {
-        let run = fake.run(&[&["cluster", "join-token", "create"][..], more].concat(), b"");
+        let run = fake.run(&[&["cluster", "join-token", "create"][..], extra_args].concat(), b"");
         assert!(run.code != Some(0) && run.stderr.contains(text), "{run:?}");
     }
-    let both = fake.run(&["cluster", "join-token", "--rotate", "ls"], b"");
-    assert_eq!(both, failed("", "unknown role ls\n"), "only the default tokens can be rotated");
+    let run = fake.run(&["cluster", "join-token", "--rotate", "ls"], b"");
+    assert_eq!(run, failed("", "unknown role ls\n"), "only the default tokens can be rotated");
 }

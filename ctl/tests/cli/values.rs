@@ -46,8 +46,8 @@ fn config_inspect_includes_value() {
     );
     let list = fake.stdout_of(&["config", "ls"], b"");
     assert!(list.starts_with("ID                          NAME      CREATED"), "{list}");
-    let missing = "Error response from daemon: config none not found\n";
-    assert_eq!(fake.run(&["config", "rm", "none", "web"], b""), failed("web\n", missing));
+    let not_found = "Error response from daemon: config none not found\n";
+    assert_eq!(fake.run(&["config", "rm", "none", "web"], b""), failed("web\n", not_found));
     assert!(fake.state().configs.is_empty());
 }
 
@@ -79,11 +79,11 @@ fn from_dir_creates_one_object_per_regular_file() {
     scratch.file("a-key", b"first");
     fs::create_dir(scratch.path("folder")).unwrap();
     symlink("a-key", scratch.path("link")).unwrap();
-    let folder = scratch.path("").display().to_string();
+    let dir = scratch.path("").display().to_string();
     for class in CLASSES {
-        let create = [class, "create", "--from-dir", &folder, "-l", "x=y", "--version-limit", "3"];
+        let create_args = [class, "create", "--from-dir", &dir, "-l", "x=y", "--version-limit", "3"];
         let ids = "0000000000000000000000000\n0000000000000000000000001\n";
-        assert_eq!(fake.run(&create, b""), printed(ids), "{class}");
+        assert_eq!(fake.run(&create_args, b""), printed(ids), "{class}");
     }
     let state = fake.state();
     for objects in [&state.secrets, &state.configs] {
@@ -102,8 +102,8 @@ fn from_dir_is_atomic() {
     let scratch = Scratch::new();
     scratch.file("a", b"v");
     scratch.file("b", b"v");
-    let folder = scratch.path("").display().to_string();
-    let run = fake.run(&["secret", "create", "--from-dir", &folder], b"");
+    let dir = scratch.path("").display().to_string();
+    let run = fake.run(&["secret", "create", "--from-dir", &dir], b"");
     assert_eq!(run, failed("", "Error response from daemon: secret b already exists\n"));
     assert_eq!(fake.state().secrets.len(), 1);
 }
@@ -121,16 +121,16 @@ fn folder_of(scratch: &Scratch, name: &str, sizes: &[usize]) -> String {
 fn from_dir_rejects_missing_or_empty_input() {
     let fake = Fake::start();
     let scratch = Scratch::new();
-    let none = scratch.path("none").display().to_string();
-    let [empty, hole] = [("empty", &[][..]), ("hole", &[5, 0])]
+    let missing_dir = scratch.path("none").display().to_string();
+    let [empty_dir, with_empty_file] = [("empty", &[][..]), ("hole", &[5, 0])]
         .map(|(name, sizes)| folder_of(&scratch, name, sizes));
-    for (folder, expected) in [
-        (&none, format!("cannot read the directory {none}: no such file or directory\n")),
-        (&empty, format!("{empty} contains no regular files\n")),
-        (&hole, format!("error reading from {hole}/1: data is empty\n")),
+    for (dir, expected) in [
+        (&missing_dir, format!("cannot read the directory {missing_dir}: no such file or directory\n")),
+        (&empty_dir, format!("{empty_dir} contains no regular files\n")),
+        (&with_empty_file, format!("error reading from {with_empty_file}/1: data is empty\n")),
     ] {
-        let run = fake.run(&["secret", "create", "--from-dir", folder], b"");
-        assert_eq!(run, failed("", &expected), "{folder}");
+        let run = fake.run(&["secret", "create", "--from-dir", dir], b"");
+        assert_eq!(run, failed("", &expected), "{dir}");
     }
     assert!(fake.state().secrets.is_empty());
 }
@@ -139,16 +139,16 @@ fn from_dir_rejects_missing_or_empty_input() {
 fn oversized_directory_error_includes_size() {
     let fake = Fake::start();
     let scratch = Scratch::new();
-    let large = folder_of(&scratch, "large", &[500_000; 9]);
+    let large_dir = folder_of(&scratch, "large", &[500_000; 9]);
     let text = format!(
-        "the files in {large} total 4500000 bytes, but the limit per request is 4194304 (4 MiB); nothing was created\n"
+        "the files in {large_dir} total 4500000 bytes, but the limit per request is 4194304 (4 MiB); nothing was created\n"
     );
-    let run = fake.run(&["secret", "create", "--from-dir", &large], b"");
+    let run = fake.run(&["secret", "create", "--from-dir", &large_dir], b"");
     assert_eq!(run, failed("", &text));
     // The values alone fill the request exactly, leaving no room for names and framing.
-    let close = folder_of(&scratch, "close", &[&[500_000; 8][..], &[194_304]].concat());
+    let full_dir = folder_of(&scratch, "close", &[&[500_000; 8][..], &[194_304]].concat());
     let text = "the request is 4194439 bytes, but the limit is 4194304 (4 MiB); nothing was sent. Split the values across several commands\n";
-    let run = fake.run(&["secret", "create", "--from-dir", &close], b"");
+    let run = fake.run(&["secret", "create", "--from-dir", &full_dir], b"");
     assert_eq!(run, failed("", text));
     assert!(fake.state().secrets.is_empty());
 }
@@ -182,8 +182,8 @@ fn unchanged_value_creates_no_version_by_default() {
             (&["--label", "blue"], "a version 3\n"),
             (&["--activate=false"], "a version 4\n"),
         ] {
-            let rotate = [&[class, "rotate"], flags, &["a", "-"]].concat();
-            assert_eq!(fake.stdout_of(&rotate, b"one"), expected, "{flags:?}");
+            let rotate_args = [&[class, "rotate"], flags, &["a", "-"]].concat();
+            assert_eq!(fake.stdout_of(&rotate_args, b"one"), expected, "{flags:?}");
         }
     }
 }
@@ -203,14 +203,14 @@ fn config_edit_saves_private_file_as_new_version() {
     fake.stdout_of(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
     assert_eq!(edit(&fake, "sed -i s/80/8080/"), printed("web version 2\n"));
     assert_eq!(fake.state().configs["web"].values[&2], b"port = 8080\nhost = a\n");
-    let looked = edit(&fake, "stat -c '%a %n'").stdout;
-    let (found, rest) = looked.split_once('\n').unwrap();
+    let stdout = edit(&fake, "stat -c '%a %n'").stdout;
+    let (stat_line, rest) = stdout.split_once('\n').unwrap();
     assert_eq!(rest, "web already has this value: nothing was changed\n");
-    let path = Path::new(found.strip_prefix("600 ").expect("the file should have mode 600"));
-    assert!(path.ends_with("web") && !path.parent().unwrap().exists(), "{found}");
-    let refused = "the editor 'false' failed (exit status: 1): nothing was changed; \
+    let path = Path::new(stat_line.strip_prefix("600 ").expect("the file should have mode 600"));
+    assert!(path.ends_with("web") && !path.parent().unwrap().exists(), "{stat_line}");
+    let message = "the editor 'false' failed (exit status: 1): nothing was changed; \
                    set EDITOR to use another one\n";
-    assert_eq!(edit(&fake, "false"), failed("", refused));
+    assert_eq!(edit(&fake, "false"), failed("", message));
     assert_eq!(fake.state().configs["web"].values.len(), 2);
 }
 
@@ -218,15 +218,15 @@ fn config_edit_saves_private_file_as_new_version() {
 fn conflicting_config_edit_is_kept() {
     let fake = Fake::start();
     fake.stdout_of(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
-    let other = format!(
+    let editor = format!(
         "printf other | '{}' -H 'unix://{}' config rotate web - && sed -i s/80/8080/",
         coffer().get_program().display(),
         fake.socket().display()
     );
-    let run = edit(&fake, &other);
+    let run = edit(&fake, &editor);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), "web version 2\n"));
-    let start = "Error response from daemon: update out of sequence\nyour edits are saved";
-    assert!(run.stderr.starts_with(start), "{}", run.stderr);
+    let prefix = "Error response from daemon: update out of sequence\nyour edits are saved";
+    assert!(run.stderr.starts_with(prefix), "{}", run.stderr);
     let path = Path::new(run.stderr.split_whitespace().last().unwrap());
     assert_eq!(fs::read(path).unwrap(), b"port = 8080\nhost = a\n");
     fs::remove_dir_all(path.parent().unwrap()).unwrap();
@@ -243,12 +243,12 @@ fn several_objects_are_rotated_in_one_request() {
             fake.stdout_of(&[class, "create", name, "-"], b"one");
         }
         fake.stdout_of(&[class, "rotate", "b", "-"], b"two");
-        let [a, b] = [format!("a={file}"), "b=-".to_owned()];
-        let said = fake.stdout_of(&[class, "rotate", &a, &b], b"from standard input");
-        assert_eq!(said, "a version 2\nb version 3\n");
-        let missing = format!("Error response from daemon: {class} none not found\n");
-        let run = fake.run(&[class, "rotate", &a, "none=-"], b"x");
-        assert_eq!(run, failed("", &missing));
+        let [arg_a, arg_b] = [format!("a={file}"), "b=-".to_owned()];
+        let stdout = fake.stdout_of(&[class, "rotate", &arg_a, &arg_b], b"from standard input");
+        assert_eq!(stdout, "a version 2\nb version 3\n");
+        let not_found = format!("Error response from daemon: {class} none not found\n");
+        let run = fake.run(&[class, "rotate", &arg_a, "none=-"], b"x");
+        assert_eq!(run, failed("", &not_found));
     }
     let state = fake.state();
     for objects in [&state.secrets, &state.configs] {
@@ -262,23 +262,23 @@ fn several_objects_are_rotated_in_one_request() {
 fn generated_password_is_never_printed() {
     let fake = Fake::start();
     for name in ["a", "b"] {
-        let said = fake.stdout_of(&["secret", "create", name, "--generate"], b"");
-        assert_eq!(said.trim_end().len(), 25, "expected only an ID: {said}");
+        let stdout = fake.stdout_of(&["secret", "create", name, "--generate"], b"");
+        assert_eq!(stdout.trim_end().len(), 25, "expected only an ID: {stdout}");
     }
-    let said = fake.stdout_of(&["secret", "rotate", "a", "b", "--generate", "40"], b"");
-    assert_eq!(said, "a version 2\nb version 2\n");
+    let stdout = fake.stdout_of(&["secret", "rotate", "a", "b", "--generate", "40"], b"");
+    assert_eq!(stdout, "a version 2\nb version 2\n");
     let state = fake.state();
-    let made = ["a", "b"].map(|name| &state.secrets[name].values);
-    let made: Vec<_> = made.into_iter().flat_map(|versions| versions.values()).collect();
-    assert_eq!(made.iter().map(|password| password.len()).collect::<Vec<_>>(), [32, 40, 32, 40]);
-    assert!(made.iter().all(|password| password.iter().all(u8::is_ascii_alphanumeric)));
-    assert!(made[0] != made[2] && made[1] != made[3], "the passwords should differ");
+    let histories = ["a", "b"].map(|name| &state.secrets[name].values);
+    let passwords: Vec<_> = histories.into_iter().flat_map(|versions| versions.values()).collect();
+    assert_eq!(passwords.iter().map(|password| password.len()).collect::<Vec<_>>(), [32, 40, 32, 40]);
+    assert!(passwords.iter().all(|password| password.iter().all(u8::is_ascii_alphanumeric)));
+    assert!(passwords[0] != passwords[2] && passwords[1] != passwords[3], "the passwords should differ");
 }
 
 #[test]
 fn generate_works_in_any_position_with_optional_length() {
     let fake = Fake::start();
-    for (typed, name, length) in [
+    for (args, name, length) in [
         (&["--generate", "a"][..], "a", 32),
         (&["--generate", "40", "b"], "b", 40),
         (&["c", "--generate", "40"], "c", 40),
@@ -286,9 +286,9 @@ fn generate_works_in_any_position_with_optional_length() {
         (&["--generate=40", "2026"], "2026", 40),
     ] {
         for (verb, version) in [("create", 1), ("rotate", 2)] {
-            fake.stdout_of(&[&["secret", verb], typed].concat(), b"");
-            let made = fake.state().secrets[name].values[&version].len();
-            assert_eq!(made, length, "{verb} {typed:?}");
+            fake.stdout_of(&[&["secret", verb], args].concat(), b"");
+            let actual = fake.state().secrets[name].values[&version].len();
+            assert_eq!(actual, length, "{verb} {args:?}");
         }
     }
 }
@@ -303,10 +303,10 @@ fn trailing_newline_is_reported_or_trimmed() {
         let run = fake.run(&[class, "create", "a", "-"], b"one\n");
         assert_eq!((run.code, run.stderr), (Some(0), format!("the value {hint}\n")));
         fake.stdout_of(&[class, "create", "--trim-newline", "b", "-"], b"one\n");
-        let both = [format!("a={file}"), "b=-".to_owned()];
-        let run = fake.run(&[class, "rotate", &both[0], &both[1]], b"two");
+        let pairs = [format!("a={file}"), "b=-".to_owned()];
+        let run = fake.run(&[class, "rotate", &pairs[0], &pairs[1]], b"two");
         assert_eq!((run.code, run.stderr), (Some(0), format!("the value of a {hint}\n")));
-        fake.stdout_of(&[class, "rotate", "--trim-newline", &both[0], &both[1]], b"three\n\n");
+        fake.stdout_of(&[class, "rotate", "--trim-newline", &pairs[0], &pairs[1]], b"three\n\n");
         let run = fake.run(&[class, "rotate", "--trim-newline", "a", "-"], b"\n");
         let text = "the value of a contains only a newline\n";
         assert_eq!(run, failed("", text));
@@ -324,10 +324,10 @@ fn oversized_rotation_is_not_sent() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let file = scratch.file("f", &vec![b'x'; 1_000_000]).display().to_string();
-    let typed: Vec<_> = ["a", "b", "c", "d", "e"].map(|name| format!("{name}={file}")).into();
-    let words: Vec<_> =
-        ["config", "rotate"].into_iter().chain(typed.iter().map(String::as_str)).collect();
-    let run = fake.run(&words, b"");
+    let pairs: Vec<_> = ["a", "b", "c", "d", "e"].map(|name| format!("{name}={file}")).into();
+    let args: Vec<_> =
+        ["config", "rotate"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+    let run = fake.run(&args, b"");
     assert_eq!(run.code, Some(1));
     assert!(run.stderr.starts_with("the request is 5000"), "{}", run.stderr);
 }
@@ -336,10 +336,10 @@ fn oversized_rotation_is_not_sent() {
 fn stale_if_version_is_rejected() {
     let fake = Fake::start();
     fake.stdout_of(&["secret", "create", "a", "-"], b"one");
-    let rotate = ["secret", "rotate", "--if-version", "11", "a", "-"];
-    assert_eq!(fake.stdout_of(&rotate, b"two"), "a version 2\n");
+    let rotate_args = ["secret", "rotate", "--if-version", "11", "a", "-"];
+    assert_eq!(fake.stdout_of(&rotate_args, b"two"), "a version 2\n");
     let stale = "Error response from daemon: update out of sequence\n";
-    assert_eq!(fake.run(&rotate, b"three"), failed("", stale));
+    assert_eq!(fake.run(&rotate_args, b"three"), failed("", stale));
     assert_eq!(fake.state().secrets["a"].values.len(), 2);
 }
 
@@ -378,8 +378,8 @@ fn versions_render_as_table_numbers_or_json() {
         json.contains("\"Labels\":\"current\",\"Size\":\"7B\",\"Tasks\":\"0\",\"Version\":\"2\""),
         "{json}"
     );
-    let missing = "Error response from daemon: secret none not found\n";
-    assert_eq!(fake.run(&["secret", "versions", "none"], b""), failed("", missing));
+    let not_found = "Error response from daemon: secret none not found\n";
+    assert_eq!(fake.run(&["secret", "versions", "none"], b""), failed("", not_found));
 }
 
 #[test]
@@ -387,12 +387,12 @@ fn version_holders_are_shown() {
     let fake = Fake::start();
     fake.stdout_of(&["secret", "create", "a", "-"], b"one");
     fake.hold("secret", "a", 1);
-    let versions = ["secret", "versions", "--format", "{{.HeldBy}}|{{.Tasks}}", "a"];
-    assert_eq!(fake.stdout_of(&versions, b""), "web|2\n");
+    let args = ["secret", "versions", "--format", "{{.HeldBy}}|{{.Tasks}}", "a"];
+    assert_eq!(fake.stdout_of(&args, b""), "web|2\n");
     let list = fake.stdout_of(&["secret", "ls", "--format", "{{.HeldBy}}"], b"");
     assert_eq!(list, "1: web (2)\n");
-    let inspect = fake.stdout_of(&["secret", "inspect", "-f", "{{json .Versions}}", "a"], b"");
-    assert!(inspect.contains("\"HeldBy\":[{\"Service\":\"web\",\"Tasks\":2}]"), "{inspect}");
+    let json = fake.stdout_of(&["secret", "inspect", "-f", "{{json .Versions}}", "a"], b"");
+    assert!(json.contains("\"HeldBy\":[{\"Service\":\"web\",\"Tasks\":2}]"), "{json}");
     let pretty = fake.stdout_of(&["secret", "inspect", "--pretty", "a"], b"");
     assert!(pretty.ends_with("Versions:\n - 1 (current), held by web (2)\n"), "{pretty}");
 }
@@ -406,18 +406,18 @@ fn destroying_version_in_use_requires_force() {
         let run = fake.run(&[class, "destroy", "--version", "1", "a"], b"y\n");
         assert_eq!(run.code, Some(1), "{run:?}");
         fake.hold(class, "a", 1);
-        for sure in ["-y", "--yes"] {
-            let run = fake.run(&[class, "destroy", sure, "--version", "1", "a"], b"");
-            assert_eq!(run, failed("", "Error response from daemon: it is held\n"), "{sure}");
+        for flag in ["-y", "--yes"] {
+            let run = fake.run(&[class, "destroy", flag, "--version", "1", "a"], b"");
+            assert_eq!(run, failed("", "Error response from daemon: it is held\n"), "{flag}");
         }
         assert_eq!(
             fake.stdout_of(&[class, "destroy", "--force", "--version", "1", "a"], b""),
             "a\n"
         );
         assert_eq!(fake.stdout_of(&[class, "versions", "-q", "a"], b""), "2\n");
-        let missing = "Error response from daemon: no version 1\n";
+        let not_found = "Error response from daemon: no version 1\n";
         let run = fake.run(&[class, "destroy", "-f", "--version", "1", "a"], b"");
-        assert_eq!(run, failed("", missing));
+        assert_eq!(run, failed("", not_found));
     }
 }
 
@@ -428,12 +428,12 @@ fn update_changes_labels_and_version_limit() {
         fake.stdout_of(&[class, "create", "-l", "old=1", "-l", "env=dev", "a", "-"], b"one");
         let labels = ["--label-rm", "old", "--label-add", "env=prod", "--label-add", "new"];
         assert_eq!(fake.stdout_of(&[&[class, "update"], &labels[..], &["a"]].concat(), b""), "a\n");
-        let shown = fake.stdout_of(&[class, "inspect", "-f", "{{.Spec.Labels}}", "a"], b"");
-        assert_eq!(shown, "map[env:prod new:]\n");
+        let stdout = fake.stdout_of(&[class, "inspect", "-f", "{{.Spec.Labels}}", "a"], b"");
+        assert_eq!(stdout, "map[env:prod new:]\n");
         assert_eq!(fake.stdout_of(&[class, "update", "--version-limit", "9", "a"], b""), "a\n");
-        let missing = format!("key old doesn't exist in {class}'s labels\n");
+        let no_label = format!("key old doesn't exist in {class}'s labels\n");
         let run = fake.run(&[class, "update", "--label-rm", "old", "a"], b"");
-        assert_eq!(run, failed("", &missing));
+        assert_eq!(run, failed("", &no_label));
     }
     let state = fake.state();
     assert_eq!([state.secrets["a"].version_limit, state.configs["a"].version_limit], [9, 9]);

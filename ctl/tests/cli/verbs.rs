@@ -17,15 +17,15 @@ pub(crate) fn failed(stdout: &str, stderr: &str) -> Run {
 #[test]
 fn init_and_join_token_output_matches_docker() {
     let fake = Fake::start();
-    let worker = "To add a worker to this swarm, run the following command:\n\n    \
+    let worker_hint = "To add a worker to this swarm, run the following command:\n\n    \
                   coffer swarm join --token SWMTKN-1-w 127.0.0.1:2377\n\n";
-    let init = format!(
-        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n"
+    let init_output = format!(
+        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n"
     );
-    assert_eq!(fake.run(&["swarm", "init"], b""), printed(&init));
-    let again = "Error response from daemon: This node is already part of a swarm.\n";
-    assert_eq!(fake.run(&["swarm", "init"], b""), failed("", again));
-    assert_eq!(fake.run(&["swarm", "join-token", "worker"], b""), printed(worker));
+    assert_eq!(fake.run(&["swarm", "init"], b""), printed(&init_output));
+    let already_joined = "Error response from daemon: This node is already part of a swarm.\n";
+    assert_eq!(fake.run(&["swarm", "init"], b""), failed("", already_joined));
+    assert_eq!(fake.run(&["swarm", "join-token", "worker"], b""), printed(worker_hint));
     assert_eq!(fake.run(&["swarm", "join-token", "-q", "manager"], b""), printed("SWMTKN-1-m\n"));
 }
 
@@ -63,7 +63,7 @@ fn file_argument_is_never_treated_as_value() {
 fn autolock_output_matches_docker() {
     let fake = Fake::start();
     assert_eq!(fake.run(&["swarm", "unlock-key"], b""), failed("", "no unlock key is set\n"));
-    let unlock = |key| {
+    let unlock_hint = |key| {
         format!(
             "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\
              command and provide the following key:\n\n    {key}\n\n\
@@ -72,18 +72,18 @@ fn autolock_output_matches_docker() {
         )
     };
     let init = fake.run(&["swarm", "init", "--autolock"], b"");
-    assert!(init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock("SWMKEY-1-k"))));
-    let on = fake.run(&["swarm", "update", "--autolock=true"], b"");
-    assert_eq!(on.stdout, format!("Swarm updated.\n{}", unlock("SWMKEY-1-k")));
+    assert!(init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock_hint("SWMKEY-1-k"))));
+    let enabled = fake.run(&["swarm", "update", "--autolock=true"], b"");
+    assert_eq!(enabled.stdout, format!("Swarm updated.\n{}", unlock_hint("SWMKEY-1-k")));
     assert!(
-        on.stderr.contains("Old copies of this disk still contain the CA key"),
+        enabled.stderr.contains("Old copies of this disk still contain the CA key"),
         "{}",
-        on.stderr
+        enabled.stderr
     );
-    let off = fake.run(&["swarm", "update", "--autolock=false"], b"");
-    assert_eq!(off, printed("Swarm updated.\n"));
+    let disabled = fake.run(&["swarm", "update", "--autolock=false"], b"");
+    assert_eq!(disabled, printed("Swarm updated.\n"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "-q"], b""), printed("SWMKEY-1-k\n"));
-    let rotated = format!("Successfully rotated manager unlock key.\n\n{}", unlock("SWMKEY-1-new"));
+    let rotated = format!("Successfully rotated manager unlock key.\n\n{}", unlock_hint("SWMKEY-1-new"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "--rotate"], b""), printed(&rotated));
     let not_locked = failed("", "Error: swarm is not locked\n");
     assert_eq!(fake.run(&["swarm", "unlock"], b"SWMKEY-1-k\n"), not_locked);
@@ -123,17 +123,17 @@ fn inspect_prints_found_objects_despite_errors() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let time = "2026-11-20T20:31:12.518797996Z";
-    let found = format!(
+    let json = format!(
         "[\n    {{\n        \"ID\": \"0000000000000000000000000\",\n        \"Version\": {{\n            \
          \"Index\": 11\n        }},\n        \"CreatedAt\": \"{time}\",\n        \"UpdatedAt\": \"{time}\",\n        \
          \"Spec\": {{\n            \"Name\": \"a\",\n            \"Labels\": {{}}\n        }},\n        \
          \"Versions\": [\n            {{\n                \"Number\": 1,\n                \"Labels\": [\n                    \
          \"current\"\n                ],\n                \"HeldBy\": []\n            }}\n        ]\n    }}\n]\n"
     );
-    let missing = "Error response from daemon: secret none not found\n";
-    assert_eq!(fake.run(&["secret", "inspect", "a"], b""), printed(&found));
-    assert_eq!(fake.run(&["secret", "inspect", "none", "a"], b""), failed(&found, missing));
-    assert_eq!(fake.run(&["secret", "inspect", "none"], b""), failed("[]\n", missing));
+    let not_found = "Error response from daemon: secret none not found\n";
+    assert_eq!(fake.run(&["secret", "inspect", "a"], b""), printed(&json));
+    assert_eq!(fake.run(&["secret", "inspect", "none", "a"], b""), failed(&json, not_found));
+    assert_eq!(fake.run(&["secret", "inspect", "none"], b""), failed("[]\n", not_found));
     let run = fake.run(&["secret", "inspect", "-f", "{{.Spec.Name}}", "a"], b"");
     assert_eq!(run, printed("a\n"));
 }
@@ -142,9 +142,9 @@ fn inspect_prints_found_objects_despite_errors() {
 fn secret_rm_continues_after_error() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
-    let missing = |name| format!("Error response from daemon: secret {name} not found\n");
+    let not_found = |name| format!("Error response from daemon: secret {name} not found\n");
     let run = fake.run(&["secret", "remove", "x", "a", "y"], b"");
-    assert_eq!(run, failed("a\n", &[missing("x"), missing("y")].concat()));
+    assert_eq!(run, failed("a\n", &[not_found("x"), not_found("y")].concat()));
     assert!(fake.state().secrets.is_empty());
 }
 
@@ -164,8 +164,8 @@ fn service_create_sends_grants() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "Db", "-"], b"v");
     let grant = "source=db,target=pw,uid=5,mode=0400";
-    let create = ["service", "create", "-d", "--name", "web", "--secret", grant, "-e", "A=b"];
-    let run = fake.run(&[&create[..], &["--", "sh", "-c", "true"]].concat(), b"");
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", grant, "-e", "A=b"];
+    let run = fake.run(&[&create_args[..], &["--", "sh", "-c", "true"]].concat(), b"");
     assert_eq!(run, printed("sssssssssssssssssssssssss\n"));
     let state = fake.state();
     let spec = state.services["web"].spec.as_ref().unwrap();
@@ -181,26 +181,26 @@ fn service_create_sends_grants() {
 fn secret_in_environment_defaults_to_restart_on_rotation() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "db", "-"], b"v");
-    let said = |name: &str| {
+    let variable_and_mode = |name: &str| {
         let spec = fake.state().services[name].spec.clone().unwrap();
         let variable = spec.grants.first().map(|grant| grant.variable.clone());
         (variable.unwrap_or_default(), spec.follow.map_or(0, |follow| follow.how))
     };
     let secret = "source=db,env=DB";
     // The CLI sends even invalid combinations, and leaves it to the daemon to reject them.
-    for (name, more, how) in [
+    for (name, extra_args, mode) in [
         ("live", &["--secret-update", "live"][..], 0),
         ("pinned", &["--secret-update", "pinned"], 2),
         ("web", &[], 1),
     ] {
-        let create = ["service", "create", "-d", "--name", name, "--secret", secret];
-        let run = fake.run(&[&create[..], more, &["--", "true"]].concat(), b"");
-        assert_eq!((run.code, said(name)), (Some(0), ("DB".to_owned(), how)), "{run:?}");
+        let create_args = ["service", "create", "-d", "--name", name, "--secret", secret];
+        let run = fake.run(&[&create_args[..], extra_args, &["--", "true"]].concat(), b"");
+        assert_eq!((run.code, variable_and_mode(name)), (Some(0), ("DB".to_owned(), mode)), "{run:?}");
     }
     fake.run(&["service", "create", "-d", "--name", "plain", "--", "true"], b"");
-    assert_eq!(said("plain"), (String::new(), 0));
+    assert_eq!(variable_and_mode("plain"), (String::new(), 0));
     fake.run(&["service", "update", "-d", "--secret-add", secret, "plain"], b"");
-    assert_eq!(said("plain"), ("DB".to_owned(), 1));
+    assert_eq!(variable_and_mode("plain"), ("DB".to_owned(), 1));
 }
 
 #[test]
@@ -211,8 +211,8 @@ fn env_flags_override_env_files() {
     let file = scratch.file("env", text.as_bytes());
     let create = |name, file: &Path| {
         let file = file.to_str().unwrap();
-        let create = ["service", "create", "-d", "--name", name, "-e", "C=4", "--env-file", file];
-        fake.run(&[&create[..], &["--", "true"]].concat(), b"")
+        let create_args = ["service", "create", "-d", "--name", name, "-e", "C=4", "--env-file", file];
+        fake.run(&[&create_args[..], &["--", "true"]].concat(), b"")
     };
     assert_eq!(create("web", &file).code, Some(0));
     let env = fake.state().services["web"].spec.as_ref().unwrap().env.clone();
@@ -240,15 +240,15 @@ fn version_suffix_is_sent_in_grant() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "db", "-"], b"v");
     let grants = ["--secret", "db@3", "--secret", "source=DB@blue,target=pw"];
-    let create = [&["service", "create", "-d", "--name", "web"][..], &grants, &["true"]].concat();
-    assert_eq!(fake.run(&create, b"").code, Some(0));
+    let create_args = [&["service", "create", "-d", "--name", "web"][..], &grants, &["true"]].concat();
+    assert_eq!(fake.run(&create_args, b"").code, Some(0));
     let state = fake.state();
     let grants = &state.services["web"].spec.as_ref().unwrap().grants;
-    let sent = |grant: &coffer_proto::spec::Grant| {
+    let to_fields = |grant: &coffer_proto::spec::Grant| {
         [&grant.name, &grant.target, &grant.version].map(String::clone)
     };
-    let sent: Vec<_> = grants.iter().map(sent).collect();
-    assert_eq!(sent, [["db", "db", "3"], ["db", "pw", "blue"]]);
+    let fields: Vec<_> = grants.iter().map(to_fields).collect();
+    assert_eq!(fields, [["db", "db", "3"], ["db", "pw", "blue"]]);
 }
 
 #[test]
@@ -295,9 +295,9 @@ fn services_and_tasks_are_listed_inspected_and_removed() {
     );
     let run = fake.run(&["service", "inspect", "-f", "{{.Spec.Mode}}", "web"], b"");
     assert_eq!(run, printed("map[Replicated:map[Replicas:2]]\n"));
-    let missing = "Error response from daemon: service none not found\n";
-    assert_eq!(fake.run(&["service", "ps", "none"], b""), failed("", missing));
-    assert_eq!(fake.run(&["service", "rm", "none", "web"], b""), failed("web\n", missing));
+    let not_found = "Error response from daemon: service none not found\n";
+    assert_eq!(fake.run(&["service", "ps", "none"], b""), failed("", not_found));
+    assert_eq!(fake.run(&["service", "rm", "none", "web"], b""), failed("web\n", not_found));
 }
 
 #[test]
@@ -343,21 +343,21 @@ fn secret_rm_finishes_with_closed_stdout() {
 fn service_can_be_updated_scaled_and_rolled_back() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "new", "-"], b"v");
-    let create = ["service", "create", "-d", "--name", "web", "-e", "A=1", "-e", "B=2"];
-    let more = ["--constraint", "node.role==manager", "--update-delay", "1m", "--", "true"];
-    fake.run(&[&create[..], &more].concat(), b"");
+    let create_args = ["service", "create", "-d", "--name", "web", "-e", "A=1", "-e", "B=2"];
+    let extra_args = ["--constraint", "node.role==manager", "--update-delay", "1m", "--", "true"];
+    fake.run(&[&create_args[..], &extra_args].concat(), b"");
     let spec = || fake.state().services["web"].spec.clone().unwrap();
-    let update = ["service", "update", "-d", "--env-rm", "A", "--env-add", "B=3", "--force"];
-    let more = ["--secret-add", "source=new,target=pw", "--constraint-rm", "node.role == manager"];
+    let update_args = ["service", "update", "-d", "--env-rm", "A", "--env-add", "B=3", "--force"];
+    let extra_args = ["--secret-add", "source=new,target=pw", "--constraint-rm", "node.role == manager"];
     let command = ["--update-max-failure-ratio", "0.25", "web", "--", "sleep", "1"];
-    let run = fake.run(&[&update[..], &more, &command].concat(), b"");
+    let run = fake.run(&[&update_args[..], &extra_args, &command].concat(), b"");
     assert_eq!(run, printed("web\n"));
-    let changed = spec();
+    let updated = spec();
     let env = vec!["B=3".to_owned()];
     let command = vec!["sleep".to_owned(), "1".to_owned()];
-    assert_eq!((changed.env, changed.command, changed.forced), (env, command, 1));
-    assert_eq!((changed.grants[0].target.as_str(), changed.constraints.len()), ("pw", 0));
-    let rules = changed.update.unwrap();
+    assert_eq!((updated.env, updated.command, updated.forced), (env, command, 1));
+    assert_eq!((updated.grants[0].target.as_str(), updated.constraints.len()), ("pw", 0));
+    let rules = updated.update.unwrap();
     assert_eq!((rules.delay, rules.failures_permille), (60_000_000_000, 250));
     let run = fake.run(&["service", "scale", "-d", "web=3"], b"");
     assert_eq!(run, printed("web scaled to 3\n"));
@@ -375,7 +375,7 @@ fn bash_completes_commands_and_names() {
         fake.run(&["secret", "create", name, "-"], b"x");
     }
     let program = coffer().get_program().to_owned();
-    let folder = Path::new(&program).parent().unwrap().to_owned();
+    let dir = Path::new(&program).parent().unwrap().to_owned();
     let complete = |words: &str| {
         let count = words.split(' ').count() - 1;
         let script = format!(
@@ -383,21 +383,21 @@ fn bash_completes_commands_and_names() {
              echo \"${{COMPREPLY[@]}}\""
         );
         let mut bash = std::process::Command::new("bash");
-        let path = format!("{}:/usr/bin:/bin", folder.display());
+        let path = format!("{}:/usr/bin:/bin", dir.display());
         bash.args(["-c", &script])
             .env("PATH", path)
             .env("COFFER_HOST", format!("unix://{}", fake.socket().display()));
         crate::support::run(bash, b"").stdout
     };
-    for (typed, expected) in [
+    for (line, expected) in [
         ("coffer secret rot", "rotate\n"),
         ("coffer secret rm db-", "db-password db-user\n"),
         ("coffer service create --secret o", "other\n"),
         ("coffer stack deploy -c x", "\n"),
     ] {
         // Retry, because completion times out after one second to keep the shell responsive.
-        let tries: Vec<_> =
-            (0..10).map(|_| complete(typed)).take_while(|got| got != expected).collect();
-        assert!(tries.len() < 10, "{typed}: {tries:?}");
+        let mismatches: Vec<_> =
+            (0..10).map(|_| complete(line)).take_while(|output| output != expected).collect();
+        assert!(mismatches.len() < 10, "{line}: {mismatches:?}");
     }
 }

@@ -12,19 +12,19 @@ fn volume_can_be_created_updated_listed_and_removed() {
     for name in ["db-password", "api-key"] {
         fake.run(&["secret", "create", name, "-"], b"v");
     }
-    let create = ["volume", "create", "-d", "shop", "--secret", "db-password"];
-    let run = fake.run(&[&create[..], &["--constraint", "node.labels.tier==web"]].concat(), b"");
+    let create_args = ["volume", "create", "-d", "shop", "--secret", "db-password"];
+    let run = fake.run(&[&create_args[..], &["--constraint", "node.labels.tier==web"]].concat(), b"");
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
-    let next = format!("shop\nTo use it: docker service create --mount {mount} IMAGE\n");
-    assert_eq!(run, printed(&next));
+    let expected = format!("shop\nTo use it: docker service create --mount {mount} IMAGE\n");
+    assert_eq!(run, printed(&expected));
     let spec = || fake.state().services["shop"].spec.clone().unwrap();
-    let made = spec();
-    assert!(made.is_global && made.labels.contains_key("coffer.volume"), "{made:?}");
-    assert_eq!((made.command.join(" ").as_str(), made.constraints.len()), ("sleep infinity", 1));
+    let initial = spec();
+    assert!(initial.is_global && initial.labels.contains_key("coffer.volume"), "{initial:?}");
+    assert_eq!((initial.command.join(" ").as_str(), initial.constraints.len()), ("sleep infinity", 1));
     let list = || fake.run(&["volume", "ls", "--format", "{{.Name}}: {{.Secrets}}"], b"");
     assert_eq!(list(), printed("shop: db-password\n"));
-    let update = ["volume", "update", "-d", "--secret-rm", "db-password", "--secret-add"];
-    let run = fake.run(&[&update[..], &["api-key", "shop"]].concat(), b"");
+    let update_args = ["volume", "update", "-d", "--secret-rm", "db-password", "--secret-add"];
+    let run = fake.run(&[&update_args[..], &["api-key", "shop"]].concat(), b"");
     assert_eq!(run, printed("shop\n"));
     assert_eq!(list(), printed("shop: api-key\n"));
     assert_eq!(fake.run(&["volume", "rm", "--force", "shop"], b""), printed("shop\n"));
@@ -61,8 +61,8 @@ fn volume_commands_exclude_ordinary_services() {
 #[test]
 fn volume_file_names_must_be_unique() {
     let fake = Fake::start();
-    let create = ["volume", "create", "shop", "--secret", "app", "--config", "app"];
-    let run = fake.run(&create, b"");
+    let create_args = ["volume", "create", "shop", "--secret", "app", "--config", "app"];
+    let run = fake.run(&create_args, b"");
     assert_eq!(run, failed("", "duplicate config target for app not allowed\n"));
 }
 

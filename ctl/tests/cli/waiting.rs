@@ -17,8 +17,8 @@ fn prints_on_terminal(fake: &Fake, args: &str, text: &str) -> bool {
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().expect("spawn script");
-    let said = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
-    let was_printed = said.map_while(Result::ok).any(|line| line.trim_end() == text);
+    let lines = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
+    let was_printed = lines.map_while(Result::ok).any(|line| line.trim_end() == text);
     // Closing the terminal also stops the command.
     child.kill().expect("kill the child");
     child.wait().expect("wait for the child");
@@ -45,8 +45,8 @@ fn missing_leader_notice_suggests_stale_when_useful() {
         command.arg("-H").arg(format!("unix://{}", fake.socket().display()));
         command.args(["node", "ls"]).args(flags).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
-        let line = said.find(|line| line.starts_with(FOR_MANAGERS));
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let line = lines.find(|line| line.starts_with(FOR_MANAGERS));
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(line, Some(format!("{FOR_MANAGERS}{advice}")), "{flags:?}");

@@ -40,10 +40,10 @@ pub(crate) struct Gate {
 impl Gate {
     pub(crate) fn new(
         tree: Tree,
-        opens: Arc<dyn OpenObserver>,
-        pending: Arc<InvalidationQueue>,
+        observer: Arc<dyn OpenObserver>,
+        invalidations: Arc<InvalidationQueue>,
     ) -> Self {
-        Self { tree: RwLock::new(tree), retries: Mutex::default(), opens, pending }
+        Self { tree: RwLock::new(tree), retries: Mutex::default(), opens: observer, pending: invalidations }
     }
 
     /// Locks the tree for reading.
@@ -70,65 +70,65 @@ impl Gate {
             return self.tree().lookup(parent, name);
         }
         // Look up and pin under one lock, or the version could disappear in between.
-        let found = {
+        let result = {
             let mut tree = self.tree_mut();
-            let found = tree.lookup(parent, name);
-            if let Ok(found) = found
-                && !found.attributes.is_directory
+            let result = tree.lookup(parent, name);
+            if let Ok(entry) = result
+                && !entry.attributes.is_directory
             {
-                tree.open(found.attributes.ino)?;
+                tree.open(entry.attributes.ino)?;
             }
-            found
+            result
         };
-        let before = match found {
-            Ok(found) if found.attributes.is_directory => None,
-            Ok(found) => self.retries.lock().hold(caller.tid, found.attributes.ino, now),
+        let previous_pin = match result {
+            Ok(entry) if entry.attributes.is_directory => None,
+            Ok(entry) => self.retries.lock().hold(caller.tid, entry.attributes.ino, now),
             Err(_) => held(self.retries.lock().forget(caller.tid)),
         };
-        self.release_all(before);
-        found
+        self.release_all(previous_pin);
+        result
     }
 
     /// Checks the caller's access, pins the file's version and records the open. If any step fails,
     /// the open is denied.
     pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), FsError> {
-        let step = self.retries.lock().forget(caller.tid);
-        let is_held = held(step) == Some(ino);
-        let opened = self.open_held(caller, ino, is_held);
-        if opened.is_err() || !is_held {
-            self.release_all(held(step));
+        let retry = self.retries.lock().forget(caller.tid);
+        let is_pinned = held(retry) == Some(ino);
+        let result = self.open_held(caller, ino, is_pinned);
+        if result.is_err() || !is_pinned {
+            self.release_all(held(retry));
         }
         // Track only one retry. A thread that gets `ESTALE` on its retry did not look the name up
         // again.
-        if opened == Err(FsError::Stale) && step.is_none() {
+        if result == Err(FsError::Stale) && retry.is_none() {
             let now = Instant::now();
-            let swept = {
+            let expired_pins = {
                 let mut retries = self.retries.lock();
-                let swept = retries.sweep(now);
+                let expired_pins = retries.sweep(now);
                 retries.start_retry(caller.tid, now);
-                swept
+                expired_pins
             };
-            self.release_all(swept);
+            self.release_all(expired_pins);
         }
-        opened
+        result
     }
 
-    fn open_held(&self, caller: Caller, ino: Ino, is_held: bool) -> Result<(), FsError> {
-        let target = self.tree().open_target(ino, is_held)?;
+    fn open_held(&self, caller: Caller, ino: Ino, is_pinned: bool) -> Result<(), FsError> {
+        let target = self.tree().open_target(ino, is_pinned)?;
         let outcome = outcome(target.admitted.as_ref(), caller);
         if outcome != OpenOutcome::Admitted {
             // Access is denied whether or not the record is stored.
             audit::notify(self.opens.as_ref(), record(target, caller, outcome));
             return Err(FsError::AccessDenied);
         }
-        if !is_held {
+        if !is_pinned {
             // If the version was superseded in the meantime, the kernel retries with the new one.
             self.tree_mut().open(ino)?;
         }
         match audit::notify(self.opens.as_ref(), record(target, caller, outcome)) {
             Recorded::Kept => Ok(()),
             Recorded::Lost => {
-                if !is_held {
+                if !is_pinned {
                     self.release(ino);
                 }
                 Err(FsError::Unrecorded)
@@ -139,15 +139,15 @@ impl Gate {
     /// Checks that the caller may open `..events`, and returns the subtree's change count. Returns
     /// `None` if `ino` is a different node.
     pub(crate) fn watch(&self, caller: Caller, ino: Ino) -> Option<Result<ChangeCount, FsError>> {
-        let (change_state, admitted) = self.tree().change_count(ino)?;
-        let is_inside = outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted;
+        let (change_state, scope) = self.tree().change_count(ino)?;
+        let is_inside = outcome(scope.as_ref(), caller) == OpenOutcome::Admitted;
         Some(if is_inside { Ok(change_state) } else { Err(FsError::AccessDenied) })
     }
 
     /// Releases the nodes pinned for threads that never retried.
     pub(crate) fn sweep(&self) {
-        let swept = self.retries.lock().sweep(Instant::now());
-        self.release_all(swept);
+        let expired_pins = self.retries.lock().sweep(Instant::now());
+        self.release_all(expired_pins);
     }
 
     fn release_all(&self, nodes: impl IntoIterator<Item = Ino>) {
@@ -175,9 +175,9 @@ impl Gate {
 
     /// Lists a directory, if the caller is allowed to open its files.
     pub(crate) fn listing(&self, caller: Caller, ino: Ino) -> Result<Arc<Listing>, FsError> {
-        let (listing, admitted) = self.tree().listing(ino)?;
+        let (listing, scope) = self.tree().listing(ino)?;
         // The root's listing is always empty, so it needs no access check.
-        if ino == ROOT || outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted {
+        if ino == ROOT || outcome(scope.as_ref(), caller) == OpenOutcome::Admitted {
             Ok(listing)
         } else {
             Err(FsError::AccessDenied)
@@ -185,17 +185,17 @@ impl Gate {
     }
 }
 
-fn held(step: Option<RetryState>) -> Option<Ino> {
-    match step {
+fn held(retry: Option<RetryState>) -> Option<Ino> {
+    match retry {
         Some(RetryState::Pinned(ino)) => Some(ino),
         Some(RetryState::Stale) | None => None,
     }
 }
 
-fn outcome(admitted: Option<&AccessScope>, caller: Caller) -> OpenOutcome {
-    match admitted {
+fn outcome(scope: Option<&AccessScope>, caller: Caller) -> OpenOutcome {
+    match scope {
         None => OpenOutcome::NotYetAdmitted,
-        Some(inside) if inside.covers(caller.tid) => OpenOutcome::Admitted,
+        Some(scope) if scope.covers(caller.tid) => OpenOutcome::Admitted,
         Some(_) => OpenOutcome::Outsider,
     }
 }
@@ -242,7 +242,7 @@ mod tests {
             version,
             inputs_hash: 0,
             modified_ns: 0,
-            content: Arc::new(Guarded::filled(1, |room| room.fill(7)).unwrap()),
+            content: Arc::new(Guarded::filled(1, |buffer| buffer.fill(7)).unwrap()),
         }]
     }
 
@@ -294,8 +294,8 @@ mod tests {
     fn invisible_caller_is_denied() {
         let (gate, _, top, caller) = gate();
         let ino = find(&gate, caller, top);
-        let unseen = Caller { tid: 0, ..caller };
-        assert_eq!(gate.open(unseen, ino), Err(FsError::AccessDenied));
-        assert_eq!(gate.listing(unseen, top).err(), Some(FsError::AccessDenied));
+        let invisible_caller = Caller { tid: 0, ..caller };
+        assert_eq!(gate.open(invisible_caller, ino), Err(FsError::AccessDenied));
+        assert_eq!(gate.listing(invisible_caller, top).err(), Some(FsError::AccessDenied));
     }
 }

@@ -11,7 +11,7 @@ use crate::tree::{Attributes, FsError};
 /// Replies with an extended attribute. The kernel asks for the size first, and then for the value.
 pub(super) fn reply_xattr(reply: ReplyXattr, size: u32, value: Result<Vec<u8>, FsError>) {
     match value {
-        Err(refusal) => reply.error(errno(refusal)),
+        Err(error) => reply.error(errno(error)),
         Ok(value) => {
             let len = u32::try_from(value.len()).unwrap_or(u32::MAX);
             if size == 0 {
@@ -32,26 +32,26 @@ fn time(ns: i64) -> SystemTime {
     time.unwrap_or(UNIX_EPOCH)
 }
 
-pub(super) fn attr(of: &Attributes) -> FileAttr {
-    let modified = time(of.modified_ns);
-    let (kind, nlink) = if of.is_directory {
-        (FileType::Directory, of.subdirectories.saturating_add(2))
+pub(super) fn attr(attributes: &Attributes) -> FileAttr {
+    let modified = time(attributes.modified_ns);
+    let (kind, nlink) = if attributes.is_directory {
+        (FileType::Directory, attributes.subdirectories.saturating_add(2))
     } else {
         (FileType::RegularFile, 1)
     };
     FileAttr {
-        ino: INodeNo(of.ino.0),
-        size: of.size,
-        blocks: of.size.div_ceil(512),
+        ino: INodeNo(attributes.ino.0),
+        size: attributes.size,
+        blocks: attributes.size.div_ceil(512),
         atime: modified,
         mtime: modified,
         ctime: modified,
         crtime: modified,
         kind,
-        perm: u16::try_from(of.mode & 0o777).unwrap_or(0),
+        perm: u16::try_from(attributes.mode & 0o777).unwrap_or(0),
         nlink,
-        uid: of.uid,
-        gid: of.gid,
+        uid: attributes.uid,
+        gid: attributes.gid,
         rdev: 0,
         blksize: BLOCK_BYTES,
         flags: 0,

@@ -54,13 +54,13 @@ impl OpenRetries {
     /// Stops tracking a thread after its open or a failed lookup, and returns its state. The caller
     /// takes ownership of any pinned node.
     pub(crate) fn forget(&mut self, tid: u32) -> Option<RetryState> {
-        self.threads.remove(&tid).map(|(step, _)| step)
+        self.threads.remove(&tid).map(|(state, _)| state)
     }
 
     /// Removes the threads that did not retry in time, and returns their pinned nodes.
     pub(crate) fn sweep(&mut self, now: Instant) -> Vec<Ino> {
-        let gone = self.threads.extract_if(.., |_, (_, since)| is_expired(*since, now));
-        gone.filter_map(|(_, entry)| held(Some(entry))).collect()
+        let expired = self.threads.extract_if(.., |_, (_, since)| is_expired(*since, now));
+        expired.filter_map(|(_, entry)| held(Some(entry))).collect()
     }
 }
 
@@ -82,37 +82,37 @@ mod tests {
     #[test]
     fn retrying_thread_keeps_its_pin_until_it_opens() {
         let now = Instant::now();
-        let mut returning = OpenRetries::default();
-        assert!(!returning.is_retrying(7, now));
-        returning.start_retry(7, now);
-        assert!(returning.is_retrying(7, now) && !returning.is_retrying(8, now));
-        assert_eq!(returning.hold(7, Ino(20), now), None);
-        assert_eq!(returning.hold(7, Ino(21), now), Some(Ino(20)));
-        assert_eq!(returning.forget(7), Some(RetryState::Pinned(Ino(21))));
-        assert_eq!(returning.forget(7), None);
+        let mut retries = OpenRetries::default();
+        assert!(!retries.is_retrying(7, now));
+        retries.start_retry(7, now);
+        assert!(retries.is_retrying(7, now) && !retries.is_retrying(8, now));
+        assert_eq!(retries.hold(7, Ino(20), now), None);
+        assert_eq!(retries.hold(7, Ino(21), now), Some(Ino(20)));
+        assert_eq!(retries.forget(7), Some(RetryState::Pinned(Ino(21))));
+        assert_eq!(retries.forget(7), None);
     }
 
     #[test]
     fn expired_retries_are_swept() {
         let now = Instant::now();
-        let late = now + Duration::from_secs(2);
-        let mut returning = OpenRetries::default();
-        returning.start_retry(7, now);
-        returning.start_retry(8, now);
-        returning.hold(8, Ino(20), now);
-        returning.start_retry(9, late);
-        assert!(!returning.is_retrying(7, late));
-        assert_eq!(returning.sweep(late), [Ino(20)]);
-        assert_eq!(returning.threads.len(), 1);
+        let later = now + Duration::from_secs(2);
+        let mut retries = OpenRetries::default();
+        retries.start_retry(7, now);
+        retries.start_retry(8, now);
+        retries.hold(8, Ino(20), now);
+        retries.start_retry(9, later);
+        assert!(!retries.is_retrying(7, later));
+        assert_eq!(retries.sweep(later), [Ino(20)]);
+        assert_eq!(retries.threads.len(), 1);
     }
 
     #[test]
     fn number_of_tracked_threads_is_limited() {
         let now = Instant::now();
-        let mut returning = OpenRetries::default();
+        let mut retries = OpenRetries::default();
         for tid in 0..5000 {
-            returning.start_retry(tid, now);
+            retries.start_retry(tid, now);
         }
-        assert_eq!(returning.threads.len(), THREADS_MAX);
+        assert_eq!(retries.threads.len(), THREADS_MAX);
     }
 }

@@ -26,8 +26,8 @@ struct Watch {
 }
 
 impl Watch {
-    fn of(subtree: SubtreeId, seen: u64) -> Self {
-        Self { subtree, seen, text: "".into(), waiter: None, is_reported: false }
+    fn of(subtree: SubtreeId, seen_changes: u64) -> Self {
+        Self { subtree, seen: seen_changes, text: "".into(), waiter: None, is_reported: false }
     }
 }
 
@@ -36,15 +36,15 @@ pub(crate) struct Watches(Mutex<BTreeMap<u64, Watch>>);
 
 impl Watches {
     /// Registers a descriptor. Returns `false` if the total or per-task limit has been reached.
-    pub(crate) fn open(&self, handle: u64, subtree: SubtreeId, seen: u64) -> bool {
+    pub(crate) fn open(&self, handle: u64, subtree: SubtreeId, seen_changes: u64) -> bool {
         let mut watches = self.0.lock();
-        let of_task = watches.values().filter(|watch| watch.subtree == subtree).count();
+        let task_count = watches.values().filter(|watch| watch.subtree == subtree).count();
         let task_max = if watches.len() < TOTAL_MAX / 2 { PER_TASK_MAX } else { FAIR_SHARE };
-        let has_room = of_task < task_max && watches.len() < TOTAL_MAX;
-        if has_room {
-            watches.insert(handle, Watch::of(subtree, seen));
+        let has_capacity = task_count < task_max && watches.len() < TOTAL_MAX;
+        if has_capacity {
+            watches.insert(handle, Watch::of(subtree, seen_changes));
         }
-        has_room
+        has_capacity
     }
 
     pub(crate) fn close(&self, handle: u64) {
@@ -58,7 +58,7 @@ impl Watches {
         handle: u64,
         subtree: SubtreeId,
         offset: u64,
-        now: impl FnOnce() -> (u64, Arc<str>),
+        snapshot: impl FnOnce() -> (u64, Arc<str>),
     ) -> Arc<str> {
         let mut watches = self.0.lock();
         // A descriptor opened under a previous daemon has no entry yet.
@@ -66,9 +66,9 @@ impl Watches {
         if offset > 0 && is_known {
             return watches.get(&handle).map_or_else(|| "".into(), |watch| Arc::clone(&watch.text));
         }
-        let (seen, text) = now();
-        let watch = watches.entry(handle).or_insert_with(|| Watch::of(subtree, seen));
-        (watch.seen, watch.text) = (seen, Arc::clone(&text));
+        let (seen_changes, text) = snapshot();
+        let watch = watches.entry(handle).or_insert_with(|| Watch::of(subtree, seen_changes));
+        (watch.seen, watch.text) = (seen_changes, Arc::clone(&text));
         text
     }
 
@@ -80,8 +80,8 @@ impl Watches {
         if watch.waiter.replace(waiter) == Some(waiter) && watch.is_reported {
             return;
         }
-        let all: Vec<u64> = watches.values().filter_map(|watch| watch.waiter).collect();
-        let is_reported = report(&all);
+        let waiters: Vec<u64> = watches.values().filter_map(|watch| watch.waiter).collect();
+        let is_reported = report(&waiters);
         if let Some(watch) = watches.get_mut(&handle) {
             watch.is_reported = is_reported;
         }
@@ -96,8 +96,8 @@ impl Watches {
     /// Returns the poll handles for one subtree, or for all of them.
     pub(crate) fn waiters(&self, subtree: Option<SubtreeId>) -> Vec<u64> {
         let watches = self.0.lock();
-        let meant = watches.values().filter(|one| subtree.is_none_or(|id| one.subtree == id));
-        meant.filter_map(|watch| watch.waiter).collect()
+        let matching = watches.values().filter(|watch| subtree.is_none_or(|id| watch.subtree == id));
+        matching.filter_map(|watch| watch.waiter).collect()
     }
 }
 
@@ -126,11 +126,11 @@ mod tests {
     fn each_waiter_is_reported_once() {
         let watches = Watches::default();
         assert!(watches.open(1, id(1), 0) && watches.open(2, id(2), 0));
-        let reported = |handle, waiter, is_kept| {
+        let reported = |handle, waiter, is_saved| {
             let mut reported = None;
-            watches.wait(handle, waiter, |all| {
-                reported = Some(all.to_vec());
-                is_kept
+            watches.wait(handle, waiter, |waiters| {
+                reported = Some(waiters.to_vec());
+                is_saved
             });
             reported
         };

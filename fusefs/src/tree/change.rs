@@ -48,11 +48,11 @@ impl Tree {
         let set = self.revision_of(id, &files);
         let changes = 0;
         let previous = None;
-        let admitted = None;
+        let scope = None;
         let leaves = BTreeSet::new();
         let summary = OnceLock::new();
-        let published = Subtree { top, events, changes, set, previous, admitted, leaves, summary };
-        self.subtrees.insert(id, published);
+        let subtree = Subtree { top, events, changes, set, previous, admitted: scope, leaves, summary };
+        self.subtrees.insert(id, subtree);
         self.show(id, &files);
         Ok(())
     }
@@ -74,8 +74,8 @@ impl Tree {
             && subtree.set.digest != set.digest
         {
             subtree.changes = subtree.changes.saturating_add(1);
-            let before = std::mem::replace(&mut subtree.set, set);
-            let dropped = subtree.previous.replace(before);
+            let previous = std::mem::replace(&mut subtree.set, set);
+            let dropped = subtree.previous.replace(previous);
             if let Some(dropped) = dropped.filter(|dropped| dropped.digest != set.digest) {
                 self.remove_directories([dropped.directory]);
             }
@@ -87,14 +87,14 @@ impl Tree {
         Ok(change)
     }
 
-    /// Allows only the processes in `inside` to open the subtree's files.
+    /// Allows only the processes in `scope` to open the subtree's files.
     pub(crate) fn admit(
         &mut self,
         id: SubtreeId,
-        inside: impl Into<AccessScope>,
+        scope: impl Into<AccessScope>,
     ) -> Result<(), NoSuchSubtree> {
         let subtree = self.subtrees.get_mut(&id).ok_or(NoSuchSubtree)?;
-        subtree.admitted = Some(inside.into());
+        subtree.admitted = Some(scope.into());
         Ok(())
     }
 
@@ -104,20 +104,20 @@ impl Tree {
         let Some(subtree) = self.subtrees.get_mut(&id) else { return change };
         subtree.changes = subtree.changes.saturating_add(1);
         subtree.summary.take();
-        let is_meant =
+        let is_target =
             |leaf: &Leaf| leaf.identity.object == object && leaf.identity.version == version;
-        let gone: BTreeSet<Ino> = subtree
+        let revoked: BTreeSet<Ino> = subtree
             .leaves
             .iter()
-            .filter(|ino| self.leaves.get(ino).is_some_and(is_meant))
+            .filter(|ino| self.leaves.get(ino).is_some_and(is_target))
             .copied()
             .collect();
-        for directory in self.directories.values_mut().filter(|of| of.subtree == id) {
-            if directory.listing.files().any(|ino| gone.contains(&ino)) {
-                directory.listing = Arc::new(directory.listing.only(|ino| !gone.contains(&ino)));
+        for directory in self.directories.values_mut().filter(|directory| directory.subtree == id) {
+            if directory.listing.files().any(|ino| revoked.contains(&ino)) {
+                directory.listing = Arc::new(directory.listing.only(|ino| !revoked.contains(&ino)));
             }
         }
-        for ino in gone {
+        for ino in revoked {
             self.revoke_leaf(id, ino, &mut change);
         }
         change
@@ -152,11 +152,11 @@ impl Tree {
     /// Returns the revision for a set of files, reusing the current or previous one if it matches.
     fn revision_of(&mut self, id: SubtreeId, files: &Files) -> Revision {
         let digest = digest(&self.ids, files);
-        let same = self.subtrees.get(&id).and_then(|subtree| {
-            let known = subtree.previous.iter().chain([&subtree.set]);
-            known.copied().find(|known| known.digest == digest)
+        let existing = self.subtrees.get(&id).and_then(|subtree| {
+            let revisions = subtree.previous.iter().chain([&subtree.set]);
+            revisions.copied().find(|revision| revision.digest == digest)
         });
-        same.unwrap_or_else(|| {
+        existing.unwrap_or_else(|| {
             let directory = self.claim_directory(Domain::SetDirectory, id, digest);
             Revision { digest, directory }
         })
@@ -170,9 +170,9 @@ impl Tree {
         let top = subtree.top;
         let set = subtree.set;
         let mut changed = Vec::new();
-        let all = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
-        self.fill(top, id, LeafLocation::Top, all(), &mut changed);
-        self.fill(set.directory, id, LeafLocation::Set { digest: set.digest }, all(), &mut changed);
+        let all_files = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
+        self.fill(top, id, LeafLocation::Top, all_files(), &mut changed);
+        self.fill(set.directory, id, LeafLocation::Set { digest: set.digest }, all_files(), &mut changed);
         changed
     }
 
@@ -183,34 +183,34 @@ impl Tree {
         &mut self,
         directory: Ino,
         id: SubtreeId,
-        place: LeafLocation,
+        location: LeafLocation,
         files: Vec<(&str, &File)>,
         changed: &mut Vec<Ino>,
     ) {
         let modified_ns = files.iter().map(|(_, file)| file.modified_ns).max().unwrap_or(0);
-        let before = self.directories.get(&directory).map(|one| Arc::clone(&one.listing));
+        let old_listing = self.directories.get(&directory).map(|existing| Arc::clone(&existing.listing));
         // A new directory is not cached yet, so it needs no invalidation.
-        changed.extend(before.as_ref().map(|_| directory));
-        let before = before.unwrap_or_default();
+        changed.extend(old_listing.as_ref().map(|_| directory));
+        let old_listing = old_listing.unwrap_or_default();
         let mut entries = Vec::new();
-        for (name, named) in by_first_part(files) {
-            let (ino, is_directory) = match named {
-                EntryContents::File(file) => (self.put(id, place, file, changed), false),
+        for (name, contents) in by_first_part(files) {
+            let (ino, is_directory) = match contents {
+                EntryContents::File(file) => (self.put(id, location, file, changed), false),
                 EntryContents::Directory(files) => {
-                    let known = before.get(name).filter(|entry| entry.is_directory);
+                    let existing = old_listing.get(name).filter(|entry| entry.is_directory);
                     let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
-                    let fresh = || self.claim(Domain::Subdirectory, &parts, |_| false);
-                    let ino = known.map_or_else(fresh, |entry| entry.ino);
-                    self.fill(ino, id, place, files, changed);
+                    let claim_new = || self.claim(Domain::Subdirectory, &parts, |_| false);
+                    let ino = existing.map_or_else(claim_new, |entry| entry.ino);
+                    self.fill(ino, id, location, files, changed);
                     (ino, true)
                 }
             };
             entries.push(Entry { name: name.into(), ino, is_directory });
         }
         let listing = Arc::new(Listing::of(entries.into_iter()));
-        let stay: BTreeSet<Ino> = listing.directories().collect();
+        let subdirs: BTreeSet<Ino> = listing.directories().collect();
         changed.extend(
-            self.remove_directories(before.directories().filter(|ino| !stay.contains(ino))),
+            self.remove_directories(old_listing.directories().filter(|ino| !subdirs.contains(ino))),
         );
         if let Some(subtree) = self.subtrees.get_mut(&id) {
             subtree.leaves.extend(listing.files());
@@ -219,40 +219,40 @@ impl Tree {
     }
 
     /// Removes directories recursively and returns their nodes. The caller must remove their files.
-    fn remove_directories(&mut self, outermost: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
-        let all = self.directories_below(outermost);
-        for ino in &all {
+    fn remove_directories(&mut self, roots: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
+        let removed = self.directories_below(roots);
+        for ino in &removed {
             self.directories.remove(ino);
         }
-        all
+        removed
     }
 
     fn put(
         &mut self,
         id: SubtreeId,
-        place: LeafLocation,
+        location: LeafLocation,
         file: &File,
         changed: &mut Vec<Ino>,
     ) -> Ino {
         let identity = LeafIdentity {
-            place,
+            place: location,
             name: file.name.clone(),
             object: file.object.clone(),
             version: file.version,
             inputs_hash: file.inputs_hash,
         };
         let ino = self.claim_leaf(id, &identity);
-        let before = self.leaves.remove(&ino);
+        let existing = self.leaves.remove(&ino);
         let mode = file.mode & 0o777;
-        if let Some(before) = &before
-            && (before.uid, before.gid, before.mode, before.modified_ns)
+        if let Some(existing) = &existing
+            && (existing.uid, existing.gid, existing.mode, existing.modified_ns)
                 != (file.uid, file.gid, mode, file.modified_ns)
         {
             changed.push(ino);
         }
         // Keep the version's original contents, since a reader may be partway through them.
-        let kept = before.as_ref().and_then(Leaf::content).map(Arc::clone);
-        let content = kept.unwrap_or_else(|| Arc::clone(&file.content));
+        let original = existing.as_ref().and_then(Leaf::content).map(Arc::clone);
+        let content = original.unwrap_or_else(|| Arc::clone(&file.content));
         let leaf = Leaf {
             subtree: id,
             identity,
@@ -261,8 +261,8 @@ impl Tree {
             mode,
             modified_ns: file.modified_ns,
             state: LeafState::Current(content),
-            opens: before.as_ref().map_or(0, |before| before.opens),
-            is_paged: before.map_or_else(AtomicBool::default, |before| before.is_paged),
+            opens: existing.as_ref().map_or(0, |existing| existing.opens),
+            is_paged: existing.map_or_else(AtomicBool::default, |existing| existing.is_paged),
         };
         self.leaves.insert(ino, leaf);
         ino
@@ -277,14 +277,14 @@ impl Tree {
         for ino in self.directories_below(subtree.previous.map(|previous| previous.directory)) {
             let Some(directory) = self.directories.get_mut(&ino) else { continue };
             let leaves = &self.leaves;
-            let left = directory.listing.only(|ino| leaves.get(&ino).is_some_and(is_granted));
-            directory.listing = Arc::new(left);
+            let remaining = directory.listing.only(|ino| leaves.get(&ino).is_some_and(is_granted));
+            directory.listing = Arc::new(remaining);
         }
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
-        let shown: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
-        let gone: Vec<Ino> = subtree.leaves.difference(&shown).copied().collect();
+        let listed: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
+        let unlisted: Vec<Ino> = subtree.leaves.difference(&listed).copied().collect();
         let changes = subtree.changes;
-        for ino in gone {
+        for ino in unlisted {
             match self.leaves.get_mut(&ino) {
                 Some(leaf) if is_granted(leaf) && leaf.opens > 0 => leaf.supersede(changes),
                 // No invalidation is needed, since the name now resolves to another node. Dropping
@@ -304,7 +304,7 @@ impl Tree {
         subtree.into_iter().flat_map(|subtree| &subtree.leaves).filter_map(move |ino| {
             let leaf = self.leaves.get(ino)?;
             match leaf.state {
-                LeafState::Superseded(_, at) if at < changes => Some((at, *ino, leaf.size())),
+                LeafState::Superseded(_, superseded_at) if superseded_at < changes => Some((superseded_at, *ino, leaf.size())),
                 LeafState::Superseded(..) | LeafState::Current(_) | LeafState::Revoked => None,
             }
         })
@@ -419,9 +419,9 @@ fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
             return Err(PublishError::DuplicateName { name: name.as_str().to_owned() });
         }
     }
-    let both =
+    let conflict =
         sorted.keys().flat_map(FileName::directories).find(|name| sorted.contains_key(*name));
-    match both.map(str::to_owned) {
+    match conflict.map(str::to_owned) {
         Some(name) => Err(PublishError::FileAndDirectory { name }),
         None => Ok(sorted),
     }
@@ -436,9 +436,9 @@ fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Entry
             names.insert(name, EntryContents::File(file));
             continue;
         };
-        let named = names.entry(first).or_insert_with(|| EntryContents::Directory(Vec::new()));
-        if let EntryContents::Directory(below) = named {
-            below.push((rest, file));
+        let contents = names.entry(first).or_insert_with(|| EntryContents::Directory(Vec::new()));
+        if let EntryContents::Directory(children) = contents {
+            children.push((rest, file));
         }
     }
     names
@@ -446,9 +446,9 @@ fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Entry
 
 /// Hashes the names, secret IDs and versions of a set of files.
 fn digest(ids: &NodeIds, files: &Files) -> u64 {
-    let numbers =
+    let version_bytes =
         |file: &File| [file.version.to_le_bytes(), file.inputs_hash.to_le_bytes()].concat();
-    let versions: Vec<_> = files.values().map(numbers).collect();
+    let versions: Vec<_> = files.values().map(version_bytes).collect();
     let parts: Vec<&[u8]> = files
         .values()
         .zip(&versions)

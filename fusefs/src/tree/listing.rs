@@ -22,8 +22,8 @@ impl Listing {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Entry> {
-        let found = self.0.binary_search_by(|entry| (*entry.name).cmp(name)).ok()?;
-        self.0.get(found)
+        let index = self.0.binary_search_by(|entry| (*entry.name).cmp(name)).ok()?;
+        self.0.get(index)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
@@ -38,8 +38,8 @@ impl Listing {
         self.iter().filter(|entry| entry.is_directory).map(|entry| entry.ino)
     }
 
-    /// Returns a copy with all directories, but only the files that match `stays`.
-    pub(super) fn only(&self, stays: impl Fn(Ino) -> bool) -> Self {
-        Self::of(self.iter().filter(|entry| entry.is_directory || stays(entry.ino)).cloned())
+    /// Returns a copy with all directories, but only the files that match `keep`.
+    pub(super) fn only(&self, keep: impl Fn(Ino) -> bool) -> Self {
+        Self::of(self.iter().filter(|entry| entry.is_directory || keep(entry.ino)).cloned())
     }
 }

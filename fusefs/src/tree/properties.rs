@@ -30,7 +30,7 @@ fn operation() -> impl Strategy<Value = TreeOperation> {
         (0..2_u8, 0..5_u8, any::<bool>()).prop_map(|(subtree, name, through_set)| {
             TreeOperation::Open { subtree, name, through_set }
         }),
-        (0..8_usize).prop_map(|which| TreeOperation::Release { which }),
+        (0..8_usize).prop_map(|index| TreeOperation::Release { which: index }),
     ]
 }
 
@@ -58,7 +58,7 @@ fn file((name, object, version): (u8, u8, u8)) -> File {
         version: u64::from(version),
         inputs_hash: 0,
         modified_ns: 0,
-        content: Arc::new(Guarded::filled(2, |room| room.copy_from_slice(&bytes)).unwrap()),
+        content: Arc::new(Guarded::filled(2, |buffer| buffer.copy_from_slice(&bytes)).unwrap()),
     }
 }
 
@@ -90,8 +90,8 @@ impl World {
             TreeOperation::Open { subtree, name, through_set } => {
                 self.held.extend(open(tree, id(subtree), name, through_set));
             }
-            TreeOperation::Release { which } if which < self.held.len() => {
-                tree.release(self.held.swap_remove(which).ino);
+            TreeOperation::Release { which: index } if index < self.held.len() => {
+                tree.release(self.held.swap_remove(index).ino);
             }
             TreeOperation::Release { .. } => {}
         }
@@ -103,8 +103,8 @@ fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<O
     if through_set {
         directory = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap().attributes.ino;
     }
-    let below = |ino, part: &str| Some(tree.lookup(ino, part.as_bytes()).ok()?.attributes.ino);
-    let ino = NAMES[usize::from(name)].split('/').try_fold(directory, below);
+    let lookup_child = |ino, part: &str| Some(tree.lookup(ino, part.as_bytes()).ok()?.attributes.ino);
+    let ino = NAMES[usize::from(name)].split('/').try_fold(directory, lookup_child);
     let ino = ino.filter(|ino| tree.is_file(*ino))?;
     tree.open(ino).unwrap();
     let bytes = read(tree, ino).unwrap();
@@ -115,41 +115,41 @@ fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<O
 }
 
 fn read(tree: &Tree, ino: Ino) -> Result<Vec<u8>, FsError> {
-    tree.read(ino, 0, 100, false).map(|(content, part)| content.expose()[part].to_vec())
+    tree.read(ino, 0, 100, false).map(|(content, range)| content.expose()[range].to_vec())
 }
 
-fn assert_descriptors_are_consistent(tree: &Tree, held: &mut [OpenDescriptor]) {
-    for held in held {
-        match read(tree, held.ino) {
+fn assert_descriptors_are_consistent(tree: &Tree, descriptors: &mut [OpenDescriptor]) {
+    for descriptor in descriptors {
+        match read(tree, descriptor.ino) {
             Ok(bytes) => {
-                assert!(!held.is_dead, "a revoked descriptor became readable again");
-                assert_eq!(bytes, held.bytes);
+                assert!(!descriptor.is_dead, "a revoked descriptor became readable again");
+                assert_eq!(bytes, descriptor.bytes);
             }
-            Err(refusal) => {
-                assert_eq!(refusal, FsError::Revoked);
-                held.is_dead = true;
+            Err(error) => {
+                assert_eq!(error, FsError::Revoked);
+                descriptor.is_dead = true;
             }
         }
     }
 }
 
 fn assert_no_leaked_nodes(tree: &Tree) {
-    let shown: BTreeSet<Ino> =
+    let listed: BTreeSet<Ino> =
         tree.directories.values().flat_map(|directory| directory.listing.files()).collect();
     for (ino, leaf) in &tree.leaves {
         let is_current = matches!(leaf.state, LeafState::Current(_));
-        assert_eq!(is_current, shown.contains(ino), "only listed files should be current");
+        assert_eq!(is_current, listed.contains(ino), "only listed files should be current");
         assert!(is_current || leaf.opens > 0);
     }
-    assert!(shown.iter().all(|ino| tree.leaves.contains_key(ino)));
-    let outermost = tree.subtrees.values().flat_map(|subtree| {
+    assert!(listed.iter().all(|ino| tree.leaves.contains_key(ino)));
+    let roots = tree.subtrees.values().flat_map(|subtree| {
         let sets = subtree.previous.iter().chain([&subtree.set]);
         sets.map(|set| set.directory).chain([subtree.top])
     });
-    let reached: BTreeSet<Ino> = tree.directories_below(outermost).into_iter().collect();
-    assert!(reached.iter().eq(tree.directories.keys()), "a directory is missing or was leaked");
-    let known: usize = tree.subtrees.values().map(|subtree| subtree.leaves.len()).sum();
-    assert!(known <= tree.leaves.len());
+    let reachable: BTreeSet<Ino> = tree.directories_below(roots).into_iter().collect();
+    assert!(reachable.iter().eq(tree.directories.keys()), "a directory is missing or was leaked");
+    let leaf_count: usize = tree.subtrees.values().map(|subtree| subtree.leaves.len()).sum();
+    assert!(leaf_count <= tree.leaves.len());
 }
 
 proptest! {
@@ -168,9 +168,9 @@ proptest! {
             tree.withdraw(id);
         }
         assert_descriptors_are_consistent(&tree, &mut world.held);
-        prop_assert!(world.held.iter().all(|held| held.is_dead));
-        for held in world.held {
-            tree.release(held.ino);
+        prop_assert!(world.held.iter().all(|descriptor| descriptor.is_dead));
+        for descriptor in world.held {
+            tree.release(descriptor.ino);
         }
         prop_assert!(tree.leaves.is_empty() && tree.directories.is_empty());
     }

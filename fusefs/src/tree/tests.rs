@@ -17,7 +17,7 @@ fn tree() -> Tree {
 }
 
 fn content(bytes: &[u8]) -> Arc<Guarded> {
-    Arc::new(Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes)).unwrap())
+    Arc::new(Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes)).unwrap())
 }
 
 fn file(name: &str, object: &str, version: u64, bytes: &[u8]) -> File {
@@ -39,11 +39,11 @@ fn top(tree: &Tree, id: SubtreeId) -> Ino {
 }
 
 fn at(tree: &Tree, directory: Ino, name: &str) -> Result<Ino, FsError> {
-    tree.lookup(directory, name.as_bytes()).map(|found| found.attributes.ino)
+    tree.lookup(directory, name.as_bytes()).map(|entry| entry.attributes.ino)
 }
 
 fn bytes(tree: &Tree, ino: Ino) -> Result<Vec<u8>, FsError> {
-    tree.read(ino, 0, 1000, false).map(|(content, part)| content.expose()[part].to_vec())
+    tree.read(ino, 0, 1000, false).map(|(content, range)| content.expose()[range].to_vec())
 }
 
 #[test]
@@ -51,9 +51,9 @@ fn lookup_returns_published_file_with_attributes() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 3, b"abc")]).unwrap();
     let directory = top(&tree, id(1));
-    let found = tree.lookup(directory, b"token").unwrap();
-    assert!(found.cacheable);
-    let ino = found.attributes.ino;
+    let entry = tree.lookup(directory, b"token").unwrap();
+    assert!(entry.cacheable);
+    let ino = entry.attributes.ino;
     let expected = Attributes {
         ino,
         is_directory: false,
@@ -64,9 +64,9 @@ fn lookup_returns_published_file_with_attributes() {
         gid: 8,
         modified_ns: 3,
     };
-    assert_eq!(found.attributes, expected);
+    assert_eq!(entry.attributes, expected);
     assert_eq!(tree.attributes(ino), Ok(expected));
-    assert_eq!(tree.attributes(directory).map(|of| of.modified_ns), Ok(3));
+    assert_eq!(tree.attributes(directory).map(|attributes| attributes.modified_ns), Ok(3));
 }
 
 #[test]
@@ -75,13 +75,13 @@ fn failed_lookups_return_specific_errors() {
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     let directory = top(&tree, id(1));
     let leaf = at(&tree, directory, "token").unwrap();
-    let long = vec![b'n'; 256];
+    let long_name = vec![b'n'; 256];
     for (parent, name, expected) in [
         (directory, &b"other"[..], FsError::NoEntry),
         (directory, b"\xff", FsError::NoEntry),
         (directory, b"..", FsError::NoEntry),
         (directory, b"", FsError::NoEntry),
-        (directory, &long, FsError::NameTooLong),
+        (directory, &long_name, FsError::NameTooLong),
         (leaf, b"token", FsError::NotADirectory),
         (Ino(4711), b"token", FsError::NoEntry),
         (ROOT, b"token", FsError::NoEntry),
@@ -97,8 +97,8 @@ fn root_appears_empty_and_requires_exact_subtree_names() {
     assert!(tree.listing(ROOT).unwrap().0.iter().next().is_none());
     assert_eq!(tree.subtree_named(id(2).segment().as_bytes()), Err(FsError::NoEntry));
     assert_eq!(tree.subtree_named(b""), Err(FsError::NoEntry));
-    let found = tree.subtree_named(id(1).segment().as_bytes()).unwrap();
-    assert!(!found.cacheable, "the name must not be cached where another process could find it");
+    let entry = tree.subtree_named(id(1).segment().as_bytes()).unwrap();
+    assert!(!entry.cacheable, "the name must not be cached where another process could find it");
 }
 
 #[test]
@@ -114,8 +114,8 @@ fn read_returns_the_requested_range() {
         (u64::MAX, u32::MAX, b""),
         (1, 0, b""),
     ] {
-        let (content, part) = tree.read(ino, offset, size, false).unwrap();
-        assert_eq!(&content.expose()[part], expected, "{offset} {size}");
+        let (content, range) = tree.read(ino, offset, size, false).unwrap();
+        assert_eq!(&content.expose()[range], expected, "{offset} {size}");
     }
 }
 
@@ -133,11 +133,11 @@ fn directory_cannot_be_opened_as_a_file() {
 #[test]
 fn same_version_with_different_contents_gets_a_new_node() {
     let mut tree = tree();
-    let rendered = |inputs_hash, bytes| File { inputs_hash, ..file("app", "s1", 1, bytes) };
-    tree.publish(id(1), vec![rendered(5, b"old")]).unwrap();
+    let render = |inputs_hash, bytes| File { inputs_hash, ..file("app", "s1", 1, bytes) };
+    tree.publish(id(1), vec![render(5, b"old")]).unwrap();
     let top = top(&tree, id(1));
     let before = at(&tree, top, "app").unwrap();
-    tree.replace(id(1), vec![rendered(6, b"new")]).unwrap();
+    tree.replace(id(1), vec![render(6, b"new")]).unwrap();
     let after = at(&tree, top, "app").unwrap();
     assert_ne!(before, after);
     assert_eq!(bytes(&tree, after), Ok(b"new".to_vec()));
@@ -156,14 +156,14 @@ fn rotation_affects_only_new_opens() {
     assert_eq!(tree.open_target(old, true).map(|target| target.version), Ok(1));
     assert_eq!(tree.open(old), Err(FsError::Stale));
     assert_eq!(bytes(&tree, old), Ok(b"old".to_vec()));
-    assert_eq!(tree.attributes(old).map(|of| of.size), Ok(3));
+    assert_eq!(tree.attributes(old).map(|attributes| attributes.size), Ok(3));
     let new = at(&tree, directory, "token").unwrap();
     assert_ne!(new, old);
     assert_eq!(bytes(&tree, new), Ok(b"newer".to_vec()));
 
     tree.release(old);
     // The kernel may request the old node's attributes in the middle of the next open.
-    assert_eq!(tree.attributes(old).map(|of| of.size), Ok(3));
+    assert_eq!(tree.attributes(old).map(|attributes| attributes.size), Ok(3));
     assert_eq!(tree.attribute(old, b"user.secret.id"), Err(FsError::Stale));
     assert_eq!(bytes(&tree, old), Err(FsError::Revoked));
 }
@@ -172,24 +172,24 @@ fn rotation_affects_only_new_opens() {
 #[test]
 fn memory_for_old_open_versions_is_limited() {
     let mut tree = tree();
-    let half = vec![7; usize::try_from(OLD_BYTES_MAX / 2).unwrap()];
-    tree.publish(id(1), vec![file("token", "s1", 1, &half)]).unwrap();
+    let half_limit = vec![7; usize::try_from(OLD_BYTES_MAX / 2).unwrap()];
+    tree.publish(id(1), vec![file("token", "s1", 1, &half_limit)]).unwrap();
     let directory = top(&tree, id(1));
-    let mut opened = Vec::new();
+    let mut open_inodes = Vec::new();
     for version in 2..=6 {
         let ino = at(&tree, directory, "token").unwrap();
         tree.open(ino).unwrap();
-        opened.push(ino);
-        let change = tree.replace(id(1), vec![file("token", "s1", version, &half)]).unwrap();
+        open_inodes.push(ino);
+        let change = tree.replace(id(1), vec![file("token", "s1", version, &half_limit)]).unwrap();
         assert_eq!(change.pages.len(), usize::from(version > 4), "version {version}");
     }
-    let is_readable = opened.iter().map(|ino| bytes(&tree, *ino).is_ok()).collect::<Vec<_>>();
+    let is_readable = open_inodes.iter().map(|ino| bytes(&tree, *ino).is_ok()).collect::<Vec<_>>();
     assert_eq!(
         is_readable,
         [false, false, true, true, true],
         "only the three newest should be readable"
     );
-    assert_eq!(tree.old_bytes(id(1)), 2 * half.len());
+    assert_eq!(tree.old_bytes(id(1)), 2 * half_limit.len());
 }
 
 #[test]
@@ -211,11 +211,11 @@ fn version_contents_are_immutable() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"one")]).unwrap();
     let ino = at(&tree, top(&tree, id(1)), "token").unwrap();
-    let mut other = file("token", "s1", 1, b"forged");
-    other.mode = 0o400;
-    let change = tree.replace(id(1), vec![other]).unwrap();
+    let mut forged = file("token", "s1", 1, b"forged");
+    forged.mode = 0o400;
+    let change = tree.replace(id(1), vec![forged]).unwrap();
     assert_eq!(bytes(&tree, ino), Ok(b"one".to_vec()));
-    assert_eq!(tree.attributes(ino).map(|of| of.mode), Ok(0o400));
+    assert_eq!(tree.attributes(ino).map(|attributes| attributes.mode), Ok(0o400));
     assert!(change.attributes.contains(&ino), "the cached mode should be invalidated");
 }
 
@@ -236,10 +236,10 @@ fn removing_a_secret_revokes_open_descriptors() {
 
     // Restoring the secret does not make the old descriptor readable again.
     tree.replace(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
-    let again = at(&tree, directory, "a").unwrap();
-    assert_ne!(again, a);
+    let restored = at(&tree, directory, "a").unwrap();
+    assert_ne!(restored, a);
     assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
-    assert_eq!(bytes(&tree, again), Ok(b"one".to_vec()));
+    assert_eq!(bytes(&tree, restored), Ok(b"one".to_vec()));
 }
 
 #[test]
@@ -291,9 +291,9 @@ fn data_directory_holds_a_single_revision() {
     let mut tree = tree();
     tree.publish(id(1), files(1)).unwrap();
     let directory = top(&tree, id(1));
-    let found = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap();
-    assert!(!found.cacheable, "a path through ..data must reach the newest revision");
-    let first = found.attributes.ino;
+    let entry = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap();
+    assert!(!entry.cacheable, "a path through ..data must reach the newest revision");
+    let first = entry.attributes.ino;
     tree.replace(id(1), files(2)).unwrap();
     let second = at(&tree, directory, SET_DIRECTORY).unwrap();
     assert_ne!(first, second);
@@ -307,11 +307,11 @@ fn data_directory_holds_a_single_revision() {
         }
     }
     // After two changes the revision is gone, but open descriptors can still read it.
-    let held = at(&tree, first, "cert").unwrap();
+    let open_cert = at(&tree, first, "cert").unwrap();
     tree.replace(id(1), files(3)).unwrap();
     assert_eq!(at(&tree, first, "cert"), Err(FsError::NoEntry));
-    assert_eq!(tree.open(held), Err(FsError::Stale));
-    assert_eq!(bytes(&tree, held), Ok(b"1".to_vec()));
+    assert_eq!(tree.open(open_cert), Err(FsError::Stale));
+    assert_eq!(bytes(&tree, open_cert), Ok(b"1".to_vec()));
     assert_eq!(at(&tree, second, SET_DIRECTORY), Err(FsError::NoEntry));
 }
 
@@ -366,21 +366,21 @@ fn node_ids_are_deterministic_and_unique_per_subtree() {
 #[test]
 fn invalid_file_set_leaves_the_tree_unchanged() {
     let mut tree = tree();
-    let twice = || vec![file("a", "s1", 1, b"one"), file("a", "s2", 1, b"two")];
-    let many = || {
-        let one = file("a", "s1", 1, b"one");
-        vec![one; SUBTREE_FILES_MAX + 1]
+    let duplicates = || vec![file("a", "s1", 1, b"one"), file("a", "s2", 1, b"two")];
+    let excess_files = || {
+        let template = file("a", "s1", 1, b"one");
+        vec![template; SUBTREE_FILES_MAX + 1]
     };
-    let name_twice = PublishError::DuplicateName { name: "a".to_owned() };
+    let duplicate_name = PublishError::DuplicateName { name: "a".to_owned() };
     let too_many = PublishError::TooManyFiles { files: SUBTREE_FILES_MAX + 1 };
-    assert_eq!(tree.publish(id(1), twice()), Err(name_twice.clone()));
-    assert_eq!(tree.publish(id(1), many()), Err(too_many.clone()));
+    assert_eq!(tree.publish(id(1), duplicates()), Err(duplicate_name.clone()));
+    assert_eq!(tree.publish(id(1), excess_files()), Err(too_many.clone()));
     assert_eq!(tree.replace(id(1), vec![]), Err(PublishError::NotPublished));
 
     tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
     assert_eq!(tree.publish(id(1), vec![]), Err(PublishError::AlreadyPublished));
-    assert_eq!(tree.replace(id(1), twice()), Err(name_twice));
-    assert_eq!(tree.replace(id(1), many()), Err(too_many));
+    assert_eq!(tree.replace(id(1), duplicates()), Err(duplicate_name));
+    assert_eq!(tree.replace(id(1), excess_files()), Err(too_many));
     let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
     assert_eq!(bytes(&tree, ino), Ok(b"one".to_vec()));
 }
@@ -398,11 +398,11 @@ fn open_target_reports_the_file_and_access_scope() {
         version: 4,
     };
     assert_eq!(tree.open_target(ino, false), Ok(expected.clone()));
-    let own = crate::namespace::PidNamespace::of(std::process::id()).unwrap();
-    tree.admit(id(1), own.clone()).unwrap();
-    expected.admitted = Some(own.clone().into());
+    let namespace = crate::namespace::PidNamespace::of(std::process::id()).unwrap();
+    tree.admit(id(1), namespace.clone()).unwrap();
+    expected.admitted = Some(namespace.clone().into());
     assert_eq!(tree.open_target(ino, false), Ok(expected));
-    assert_eq!(tree.admit(id(2), own), Err(NoSuchSubtree));
+    assert_eq!(tree.admit(id(2), namespace), Err(NoSuchSubtree));
 }
 
 #[test]
@@ -455,7 +455,7 @@ fn directory_keeps_its_node_until_it_is_empty() {
     let outer = at(&tree, top, "a").unwrap();
     let inner = at(&tree, outer, "b").unwrap();
     let first = at(&tree, inner, "key").unwrap();
-    assert_eq!(tree.attributes(outer).map(|of| of.subdirectories), Ok(1));
+    assert_eq!(tree.attributes(outer).map(|attributes| attributes.subdirectories), Ok(1));
     assert_eq!(at(&tree, inner, SET_DIRECTORY), Err(FsError::NoEntry));
     assert_eq!(tree.usage(inner), SpaceUsage { bytes: 3, files: 2 });
     tree.replace(id(1), files(2)).unwrap();
@@ -466,9 +466,9 @@ fn directory_keeps_its_node_until_it_is_empty() {
         Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))),
         "the summary should be cached"
     );
-    let both = vec![file("a/b/key", "s1", 1, b"x"), file("a/b", "s2", 1, b"y")];
-    let refused = PublishError::FileAndDirectory { name: "a/b".to_owned() };
-    assert_eq!(tree.replace(id(1), both), Err(refused));
+    let conflicting = vec![file("a/b/key", "s1", 1, b"x"), file("a/b", "s2", 1, b"y")];
+    let expected = PublishError::FileAndDirectory { name: "a/b".to_owned() };
+    assert_eq!(tree.replace(id(1), conflicting), Err(expected));
     let change = tree.replace(id(1), vec![file("a", "s2", 1, b"y")]).unwrap();
     assert!(change.attributes.contains(&inner));
     assert_eq!(tree.attributes(inner), Err(FsError::Stale));

@@ -16,17 +16,17 @@ use crate::{MountedSubtree, Recorder, errno, file, fresh_id, needs_mounts, path_
 #[ignore = "needs root: run .ci/run"]
 fn all_write_operations_are_rejected() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let tree = &published.tree;
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let tree = &mount.tree;
     let open =
         |name, flags| rustix::fs::openat(tree, name, flags | OFlags::CLOEXEC, Mode::RWXU).map(drop);
     let now = Timespec { tv_sec: 1, tv_nsec: 0 };
     let times = Timestamps { last_access: now, last_modification: now };
-    let xattr = XattrFlags::empty();
+    let xattr_flags = XattrFlags::empty();
     let user = Some(Uid::from_raw(1));
     let group = Some(Gid::from_raw(1));
-    let path = published.path("token");
-    for (what, tried) in [
+    let path = mount.path("token");
+    for (operation, result) in [
         ("write", open("token", OFlags::WRONLY)),
         ("read and write", open("token", OFlags::RDWR)),
         ("truncate on open", open("token", OFlags::RDONLY | OFlags::TRUNC)),
@@ -42,12 +42,12 @@ fn all_write_operations_are_rejected() {
         ("chmod", rustix::fs::chmodat(tree, "token", Mode::RWXU, AtFlags::empty())),
         ("chown", rustix::fs::chownat(tree, "token", user, group, AtFlags::empty())),
         ("utimes", rustix::fs::utimensat(tree, "token", &times, AtFlags::empty())),
-        ("setxattr", rustix::fs::setxattr(&path, "user.secret.id", b"x", xattr)),
+        ("setxattr", rustix::fs::setxattr(&path, "user.secret.id", b"x", xattr_flags)),
         ("removexattr", rustix::fs::removexattr(&path, "user.secret.id")),
     ] {
-        assert_eq!(tried, Err(Errno::ROFS), "{what}");
+        assert_eq!(result, Err(Errno::ROFS), "{operation}");
     }
-    assert_eq!(published.read("token"), Ok(b"sesame".to_vec()));
+    assert_eq!(mount.read("token"), Ok(b"sesame".to_vec()));
 }
 
 #[test]
@@ -59,10 +59,10 @@ fn opens_are_denied_before_admission() {
     let id = fresh_id();
     system.publish(id, vec![file("token", 1, b"sesame")]).unwrap();
     let tree = system.tree_of(id).unwrap();
-    let read = || fs::read(path_in(&tree, "token")).map_err(|fault| errno(&fault));
+    let read = || fs::read(path_in(&tree, "token")).map_err(|error| errno(&error));
     assert_eq!(read(), Err(Errno::ACCESS));
-    let listed = fs::read_dir(path_in(&tree, "")).map_err(|fault| errno(&fault));
-    assert_eq!(listed.err(), Some(Errno::ACCESS));
+    let listing = fs::read_dir(path_in(&tree, "")).map_err(|error| errno(&error));
+    assert_eq!(listing.err(), Some(Errno::ACCESS));
     system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
     assert_eq!(read(), Ok(b"sesame".to_vec()));
     let outcomes: Vec<OpenOutcome> =
@@ -74,12 +74,12 @@ fn opens_are_denied_before_admission() {
 #[ignore = "needs root: run .ci/run"]
 fn audit_record_identifies_caller_and_version() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"first")]);
-    drop(published.read("token"));
-    published.system.replace(published.id, vec![file("token", 2, b"second")]).unwrap();
-    drop(published.read("token"));
+    let mount = MountedSubtree::with(vec![file("token", 1, b"first")]);
+    drop(mount.read("token"));
+    mount.system.replace(mount.id, vec![file("token", 2, b"second")]).unwrap();
+    drop(mount.read("token"));
     let expected = |version| OpenRecord {
-        subtree: published.id,
+        subtree: mount.id,
         name: "token".to_owned(),
         object: "object of token".to_owned(),
         version,
@@ -89,7 +89,7 @@ fn audit_record_identifies_caller_and_version() {
         gid: 0,
         outcome: OpenOutcome::Admitted,
     };
-    assert_eq!(published.recorder.records(), [expected(1), expected(2)]);
+    assert_eq!(mount.recorder.records(), [expected(1), expected(2)]);
 }
 
 /// An observer that panics on every record.
@@ -106,16 +106,16 @@ impl OpenObserver for PanickingObserver {
 #[ignore = "needs root: run .ci/run"]
 fn open_fails_if_it_cannot_be_audited() {
     needs_mounts();
-    let losing: Arc<dyn OpenObserver> = Arc::new(Recorder { loses: true, ..Recorder::default() });
-    for opens in [losing, Arc::new(PanickingObserver)] {
-        let system = started(opens);
+    let lossy_observer: Arc<dyn OpenObserver> = Arc::new(Recorder { loses: true, ..Recorder::default() });
+    for observer in [lossy_observer, Arc::new(PanickingObserver)] {
+        let system = started(observer);
         let id = fresh_id();
         system.publish(id, vec![file("token", 1, b"sesame")]).unwrap();
         system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
         let tree = system.tree_of(id).unwrap();
         for _ in 0..3 {
-            let read = fs::read(path_in(&tree, "token")).map_err(|fault| errno(&fault));
-            assert_eq!(read, Err(Errno::IO));
+            let result = fs::read(path_in(&tree, "token")).map_err(|error| errno(&error));
+            assert_eq!(result, Err(Errno::IO));
         }
     }
 }

@@ -29,20 +29,20 @@ struct Namespace {
 
 impl Namespace {
     fn new() -> Self {
-        let outer = Command::new("unshare")
+        let unshare = Command::new("unshare")
             .args(["--pid", "--fork", "--kill-child", "cat"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let children = format!("/proc/{0}/task/{0}/children", outer.id());
+        let children_path = format!("/proc/{0}/task/{0}/children", unshare.id());
         let mut init = None;
         wait_until("the namespace's init process has started", || {
-            let text = fs::read_to_string(&children).unwrap();
+            let text = fs::read_to_string(&children_path).unwrap();
             init = text.split_whitespace().next().map(|number| number.parse().unwrap());
             init.is_some()
         });
-        Self { outer, init: init.unwrap() }
+        Self { outer: unshare, init: init.unwrap() }
     }
 
     /// Runs a command inside the namespace.
@@ -64,33 +64,33 @@ impl Drop for Namespace {
 #[ignore = "needs root: run .ci/run"]
 fn only_admitted_and_nested_namespaces_can_open_files() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let inside = Namespace::new();
-    let elsewhere = Namespace::new();
-    published.system.admit(published.id, PidNamespace::of(inside.init).unwrap()).unwrap();
-    let path = published.path("token");
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let task_ns = Namespace::new();
+    let other_ns = Namespace::new();
+    mount.system.admit(mount.id, PidNamespace::of(task_ns.init).unwrap()).unwrap();
+    let path = mount.path("token");
     let path = path.to_str().unwrap();
 
-    assert_eq!(inside.run(&["cat", path]).stdout, b"sesame");
-    let below = ["unshare", "--pid", "--fork", "cat", path];
-    assert_eq!(inside.run(&below).stdout, b"sesame");
-    let far_below = ["unshare", "--pid", "--fork", "unshare", "--pid", "--fork", "cat", path];
-    assert_eq!(inside.run(&far_below).stdout, b"sesame");
+    assert_eq!(task_ns.run(&["cat", path]).stdout, b"sesame");
+    let nested = ["unshare", "--pid", "--fork", "cat", path];
+    assert_eq!(task_ns.run(&nested).stdout, b"sesame");
+    let doubly_nested = ["unshare", "--pid", "--fork", "unshare", "--pid", "--fork", "cat", path];
+    assert_eq!(task_ns.run(&doubly_nested).stdout, b"sesame");
 
-    assert_eq!(published.read("token"), Err(Errno::ACCESS), "the host namespace should be denied");
-    for args in [&["cat", path][..], &below] {
-        let output = elsewhere.run(args);
+    assert_eq!(mount.read("token"), Err(Errno::ACCESS), "the host namespace should be denied");
+    for args in [&["cat", path][..], &nested] {
+        let output = other_ns.run(args);
         assert!(output.stdout.is_empty());
         assert!(String::from_utf8_lossy(&output.stderr).contains("Permission denied"));
     }
-    let listed = elsewhere.run(&["ls", published.path("").to_str().unwrap()]);
-    assert!(listed.stdout.is_empty(), "outsiders should not see file names");
+    let listing = other_ns.run(&["ls", mount.path("").to_str().unwrap()]);
+    assert!(listing.stdout.is_empty(), "outsiders should not see file names");
 
     let outcomes: Vec<OpenOutcome> =
-        published.recorder.records().iter().map(|record| record.outcome).collect();
-    let yes = OpenOutcome::Admitted;
-    let no = OpenOutcome::Outsider;
-    assert_eq!(outcomes, [yes, yes, yes, no, no, no]);
+        mount.recorder.records().iter().map(|record| record.outcome).collect();
+    let admitted = OpenOutcome::Admitted;
+    let outsider = OpenOutcome::Outsider;
+    assert_eq!(outcomes, [admitted, admitted, admitted, outsider, outsider, outsider]);
 }
 
 // Covers case D27 in docs/attacks.md.
@@ -100,10 +100,10 @@ fn file_permissions_apply_inside_the_namespace() {
     needs_host_root();
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (12_345, 54_321, 0o440);
-    let published = MountedSubtree::with(vec![token]);
+    let mount = MountedSubtree::with(vec![token]);
     // Attach the mount, because other users cannot reach it through this process's descriptors.
-    let output = in_private_mounts(&published, |place| {
-        let path = place.join("token");
+    let output = in_private_mounts(&mount, |mount_point| {
+        let path = mount_point.join("token");
         let cat = |user: &str, groups: &str| {
             let ids = [format!("--reuid={user}"), format!("--regid={user}")];
             let groups = format!("--groups={groups}");
@@ -117,26 +117,26 @@ fn file_permissions_apply_inside_the_namespace() {
 
 /// Attaches the mount in a private mount namespace, and calls `run` with its path.
 fn in_private_mounts<R: Send>(
-    published: &MountedSubtree,
+    mount: &MountedSubtree,
     run: impl FnOnce(&Path) -> R + Send,
 ) -> R {
-    let name = format!("fusefs-{}-{}", std::process::id(), published.id.number());
-    let place = std::env::temp_dir().join(name);
-    fs::create_dir(&place).unwrap();
+    let name = format!("fusefs-{}-{}", std::process::id(), mount.id.number());
+    let mount_point = std::env::temp_dir().join(name);
+    fs::create_dir(&mount_point).unwrap();
     let result = thread::scope(|scope| {
-        let attached = scope.spawn(|| {
+        let worker = scope.spawn(|| {
             #[expect(deprecated, reason = "safe with these flags, and avoids an unsafe block")]
             rustix::thread::unshare(UnshareFlags::FS | UnshareFlags::NEWNS).unwrap();
             let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
             rustix::mount::mount_change("/", private).unwrap();
             let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-            let tree = published.tree.as_fd();
-            rustix::mount::move_mount(tree, "", rustix::fs::CWD, &place, flags).unwrap();
-            run(&place)
+            let tree = mount.tree.as_fd();
+            rustix::mount::move_mount(tree, "", rustix::fs::CWD, &mount_point, flags).unwrap();
+            run(&mount_point)
         });
-        attached.join().unwrap()
+        worker.join().unwrap()
     });
-    fs::remove_dir(&place).unwrap();
+    fs::remove_dir(&mount_point).unwrap();
     result
 }
 
@@ -144,23 +144,23 @@ fn in_private_mounts<R: Send>(
 #[ignore = "needs root: run .ci/run"]
 fn attached_subtree_is_restricted_and_hidden_from_host() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let before = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    let (read, line, host) = in_private_mounts(&published, |place| {
-        let read = fs::read(place.join("token")).unwrap();
+    let (contents, line, host_mounts) = in_private_mounts(&mount, |mount_point| {
+        let contents = fs::read(mount_point.join("token")).unwrap();
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
         let line = mounts.lines().find(|line| line.contains("fusefs")).unwrap().to_owned();
-        let host = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        (read, line, host)
+        let host_mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
+        (contents, line, host_mounts)
     });
-    assert_eq!(read, b"sesame");
-    assert_eq!(host, before);
-    let (of_mount, of_superblock) = line.split_once(" - ").unwrap();
-    for word in ["ro", "nosuid", "nodev", "noexec"] {
-        assert!(of_mount.split([' ', ',']).any(|given| given == word), "{word}: {line}");
+    assert_eq!(contents, b"sesame");
+    assert_eq!(host_mounts, before);
+    let (mount_options, superblock_options) = line.split_once(" - ").unwrap();
+    for expected in ["ro", "nosuid", "nodev", "noexec"] {
+        assert!(mount_options.split([' ', ',']).any(|option| option == expected), "{expected}: {line}");
     }
-    for word in ["ro", "default_permissions", "allow_other"] {
-        assert!(of_superblock.split([' ', ',']).any(|given| given == word), "{word}: {line}");
+    for expected in ["ro", "default_permissions", "allow_other"] {
+        assert!(superblock_options.split([' ', ',']).any(|option| option == expected), "{expected}: {line}");
     }
 }
 
@@ -169,25 +169,25 @@ fn attached_subtree_is_restricted_and_hidden_from_host() {
 #[ignore = "needs root: run .ci/run"]
 fn subtree_cannot_reach_other_subtrees() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"mine")]);
-    let other = fresh_id();
-    published.system.publish(other, vec![file("token", 1, b"theirs")]).unwrap();
-    let own = PidNamespace::of(std::process::id()).unwrap();
-    published.system.admit(other, own).unwrap();
-    let segment = format!("{:016x}", other.number());
+    let mount = MountedSubtree::with(vec![file("token", 1, b"mine")]);
+    let other_id = fresh_id();
+    mount.system.publish(other_id, vec![file("token", 1, b"theirs")]).unwrap();
+    let namespace = PidNamespace::of(std::process::id()).unwrap();
+    mount.system.admit(other_id, namespace).unwrap();
+    let segment = format!("{:016x}", other_id.number());
     for path in [format!("../{segment}/token"), format!("../../{segment}/token"), segment] {
-        assert_eq!(published.read(&path), Err(Errno::NOENT), "{path}");
+        assert_eq!(mount.read(&path), Err(Errno::NOENT), "{path}");
     }
     assert_eq!(
-        published.read("../token"),
+        mount.read("../token"),
         Ok(b"mine".to_vec()),
         "`..` should not leave the subtree"
     );
-    let seen = in_private_mounts(&published, |place| {
-        let ls = Command::new("ls").arg(place.join("..data/../..")).output().unwrap();
+    let listing = in_private_mounts(&mount, |mount_point| {
+        let ls = Command::new("ls").arg(mount_point.join("..data/../..")).output().unwrap();
         String::from_utf8(ls.stdout).unwrap()
     });
-    assert!(seen.contains("fusefs-"), "`..` should lead to the parent of the mount point");
+    assert!(listing.contains("fusefs-"), "`..` should lead to the parent of the mount point");
 }
 
 // Covers case D50 in docs/attacks.md.
@@ -195,10 +195,10 @@ fn subtree_cannot_reach_other_subtrees() {
 #[ignore = "needs root: run .ci/run"]
 fn hidden_root_is_accessible_only_to_the_daemon() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let root = published.system.root().try_clone_to_owned().unwrap();
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let root = mount.system.root().try_clone_to_owned().unwrap();
     assert_eq!(fs::read_dir(path_in(&root, "")).unwrap().count(), 0);
-    let segment = format!("{:016x}", published.id.number());
+    let segment = format!("{:016x}", mount.id.number());
     let path = path_in(&root, &format!("{segment}/token"));
     assert_eq!(fs::read(&path).unwrap(), b"sesame", "the daemon's own threads should have access");
     let output = Command::new("cat").arg(&path).output().unwrap();
@@ -212,7 +212,7 @@ fn hidden_root_is_accessible_only_to_the_daemon() {
 #[ignore = "needs root: run .ci/run"]
 fn withdrawal_invalidates_private_mappings() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let program = "import mmap,sys\n\
         f=open(sys.argv[1],'rb')\n\
         m=mmap.mmap(f.fileno(),0,mmap.MAP_PRIVATE,mmap.PROT_READ)\n\
@@ -221,16 +221,16 @@ fn withdrawal_invalidates_private_mappings() {
         sys.stdout.write(chr(m[1])); sys.stdout.flush()\n";
     let spawned = Command::new("python3")
         .args(["-c", program])
-        .arg(published.path("token"))
+        .arg(mount.path("token"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn();
     let mut child = spawned.expect("this test needs python3");
     let mut stdout = child.stdout.take().unwrap();
-    let mut first = [0];
-    stdout.read_exact(&mut first).unwrap();
-    assert_eq!(&first, b"s");
-    published.system.withdraw(published.id);
+    let mut first_byte = [0];
+    stdout.read_exact(&mut first_byte).unwrap();
+    assert_eq!(&first_byte, b"s");
+    mount.system.withdraw(mount.id);
     child.stdin.take().unwrap().write_all(b"x").unwrap();
     let mut rest = String::new();
     stdout.read_to_string(&mut rest).unwrap();
@@ -248,18 +248,18 @@ fn forged_file_handle_is_rejected() {
         "aarch64" => "265",
         _ => panic!("the open_by_handle_at syscall number is unknown for this architecture"),
     };
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     // Keep the file open so that the kernel caches its node, which is the attacker's best case.
-    let held = fs::File::open(published.path("token")).unwrap();
-    let ino = std::os::unix::fs::MetadataExt::ino(&held.metadata().unwrap());
+    let open_file = fs::File::open(mount.path("token")).unwrap();
+    let ino = std::os::unix::fs::MetadataExt::ino(&open_file.metadata().unwrap());
     // From here on the file belongs to another task.
     let owner = Namespace::new();
-    published.system.admit(published.id, PidNamespace::of(owner.init).unwrap()).unwrap();
+    mount.system.admit(mount.id, PidNamespace::of(owner.init).unwrap()).unwrap();
     // The attacker reaches the shared superblock through its own directory.
-    let own = fresh_id();
-    published.system.publish(own, vec![]).unwrap();
-    published.system.admit(own, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-    let own = published.system.tree_of(own).unwrap();
+    let attacker_id = fresh_id();
+    mount.system.publish(attacker_id, vec![]).unwrap();
+    mount.system.admit(attacker_id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
+    let attacker_tree = mount.system.tree_of(attacker_id).unwrap();
     // A handle consists of the node ID and its generation.
     let program = "use strict; use Errno; my ($open, $dir, $ino) = @ARGV;\n\
         opendir(my $d, $dir) or die $!;\n\
@@ -268,27 +268,27 @@ fn forged_file_handle_is_rejected() {
         print $r >= 0 ? 'opened' : $!{ESTALE} ? 'stale' : $!{EACCES} ? 'refused' : \"? $!\";\n";
     let output = Command::new("perl")
         .args(["-e", program, open_by_handle])
-        .arg(path_in(&own, ""))
+        .arg(path_in(&attacker_tree, ""))
         .arg(ino.to_string())
         .output();
     let output = output.expect("this test needs perl");
     let outcome = String::from_utf8(output.stdout).unwrap();
-    let fault = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let no_export = fuser::InitFlags::FUSE_NO_EXPORT_SUPPORT.bits();
-    if published.system.offered() & no_export != 0 {
-        return assert_eq!(outcome, "stale", "{fault}");
+    if mount.system.offered() & no_export != 0 {
+        return assert_eq!(outcome, "stale", "{stderr}");
     }
-    assert_eq!(outcome, "refused", "{fault}");
-    assert_eq!(published.recorder.records().pop().unwrap().outcome, OpenOutcome::Outsider);
+    assert_eq!(outcome, "refused", "{stderr}");
+    assert_eq!(mount.recorder.records().pop().unwrap().outcome, OpenOutcome::Outsider);
 }
 
 #[test]
 #[ignore = "needs root: run .ci/run"]
 fn mounts_of_a_subtree_are_independent() {
     needs_host_root();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let second = published.system.tree_of(published.id).unwrap();
-    let MountedSubtree { system, tree, .. } = published;
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let second = mount.system.tree_of(mount.id).unwrap();
+    let MountedSubtree { system, tree, .. } = mount;
     drop(tree);
     assert_eq!(fs::read(path_in(&second, "token")).unwrap(), b"sesame");
     let flags = OFlags::PATH | OFlags::CLOEXEC;
@@ -305,35 +305,35 @@ fn mounts_of_a_subtree_are_independent() {
 fn exclusive_superblock_denies_other_users_including_root() {
     needs_host_root();
     let id = fresh_id();
-    let alone = ExclusiveOwner { id, uid: 12_345, gid: 54_321 };
+    let owner = ExclusiveOwner { id, uid: 12_345, gid: 54_321 };
     let recorder = Arc::new(Recorder::default());
-    let system = started_for(Arc::<Recorder>::clone(&recorder), Some(alone));
+    let system = started_for(Arc::<Recorder>::clone(&recorder), Some(owner));
     let mut token = file("token", 1, b"sesame");
-    (token.uid, token.gid, token.mode) = (alone.uid, alone.gid, 0o400);
+    (token.uid, token.gid, token.mode) = (owner.uid, owner.gid, 0o400);
     system.publish(id, vec![token]).unwrap();
     system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
     let tree = system.tree_of(id).unwrap();
-    let published = MountedSubtree { system, id, tree, recorder };
-    let read = in_private_mounts(&published, |place| {
-        let path = place.join("token");
+    let mount = MountedSubtree { system, id, tree, recorder };
+    let results = in_private_mounts(&mount, |mount_point| {
+        let path = mount_point.join("token");
         let cat = |user: &str, group: &str| {
             let ids = [format!("--reuid={user}"), format!("--regid={group}")];
             let mut command = Command::new("setpriv");
             command.args(ids).arg("--clear-groups").arg("cat").arg(&path).output().unwrap()
         };
         // Try root first, before the owner's lookup populates the kernel's name cache.
-        let root = fs::read(&path).map_err(|fault| errno(&fault));
-        let mine = cat("12345", "54321").stdout;
-        let listed = fs::read_dir(place).map_err(|fault| errno(&fault)).map(Iterator::count);
-        (root, mine, cat("12345", "1").stdout, listed, fs::read(&path).is_err())
+        let as_root = fs::read(&path).map_err(|error| errno(&error));
+        let as_owner = cat("12345", "54321").stdout;
+        let listing = fs::read_dir(mount_point).map_err(|error| errno(&error)).map(Iterator::count);
+        (as_root, as_owner, cat("12345", "1").stdout, listing, fs::read(&path).is_err())
     });
-    let root = Err(Errno::ACCESS);
-    let list = Err(Errno::ACCESS);
-    assert_eq!(read, (root, b"sesame".to_vec(), vec![], list, true));
-    let mut next = file("token", 2, b"open");
-    (next.uid, next.gid, next.mode) = (alone.uid, alone.gid, 0o400);
-    published.system.replace(id, vec![next]).unwrap();
-    published.system.stop().unwrap();
+    let as_root = Err(Errno::ACCESS);
+    let listing = Err(Errno::ACCESS);
+    assert_eq!(results, (as_root, b"sesame".to_vec(), vec![], listing, true));
+    let mut rotated = file("token", 2, b"open");
+    (rotated.uid, rotated.gid, rotated.mode) = (owner.uid, owner.gid, 0o400);
+    mount.system.replace(id, vec![rotated]).unwrap();
+    mount.system.stop().unwrap();
 }
 
 // Covers case D15 in docs/attacks.md.
@@ -341,11 +341,11 @@ fn exclusive_superblock_denies_other_users_including_root() {
 #[ignore = "needs root: run .ci/run"]
 fn file_system_detects_an_external_abort() {
     needs_host_root();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    assert!(!published.system.is_closed());
-    let abort_file = published.system.abort_handle().unwrap();
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    assert!(!mount.system.is_closed());
+    let abort_file = mount.system.abort_handle().unwrap();
     rustix::io::write(abort_file, b"1").unwrap();
-    wait_until("the file system has stopped", || published.system.is_closed());
+    wait_until("the file system has stopped", || mount.system.is_closed());
 }
 
 // Covers cases 66, D18, D19 in docs/attacks.md.
@@ -353,30 +353,30 @@ fn file_system_detects_an_external_abort() {
 #[ignore = "needs root: run .ci/run"]
 fn passed_descriptor_is_readable_until_revoked() {
     needs_mounts();
-    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let elsewhere = Namespace::new();
-    let target = elsewhere.init.to_string();
-    let cat = |opened: &fs::File| {
+    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let other_ns = Namespace::new();
+    let target = other_ns.init.to_string();
+    let cat = |open_file: &fs::File| {
         let mut command = Command::new("nsenter");
         command.args(["--target", &target, "--pid", "head", "-c", "9"]);
-        command.stdin(opened.try_clone().unwrap()).output().unwrap().stdout
+        command.stdin(open_file.try_clone().unwrap()).output().unwrap().stdout
     };
-    let opened = fs::File::open(published.path("token")).unwrap();
+    let open_file = fs::File::open(mount.path("token")).unwrap();
     // A process with access could pass on the contents anyway, so it may also pass on its
     // descriptor. The audit record names the process that opened the file.
-    assert_eq!(cat(&opened), b"sesame");
-    let opened = fs::File::open(published.path("token")).unwrap();
-    published.system.revoke(published.id, "object of token", 1);
-    assert_eq!(cat(&opened), b"");
+    assert_eq!(cat(&open_file), b"sesame");
+    let open_file = fs::File::open(mount.path("token")).unwrap();
+    mount.system.revoke(mount.id, "object of token", 1);
+    assert_eq!(cat(&open_file), b"");
 }
 
-fn flood(published: &MountedSubtree, is_over: &AtomicBool) {
-    let mut room = vec![0; 1 << 20];
-    while !is_over.load(Ordering::Relaxed) {
-        let mut opened = fs::File::open(published.path("f7")).unwrap();
-        assert_eq!(opened.read(&mut room).unwrap(), 4096);
-        assert_eq!(fs::read_dir(published.path("")).unwrap().count(), 200);
-        assert_eq!(published.read("not there"), Err(Errno::NOENT));
+fn flood(mount: &MountedSubtree, is_done: &AtomicBool) {
+    let mut buffer = vec![0; 1 << 20];
+    while !is_done.load(Ordering::Relaxed) {
+        let mut open_file = fs::File::open(mount.path("f7")).unwrap();
+        assert_eq!(open_file.read(&mut buffer).unwrap(), 4096);
+        assert_eq!(fs::read_dir(mount.path("")).unwrap().count(), 200);
+        assert_eq!(mount.read("not there"), Err(Errno::NOENT));
     }
 }
 
@@ -387,24 +387,24 @@ fn flood(published: &MountedSubtree, is_over: &AtomicBool) {
 #[ignore = "needs root: run .ci/run"]
 fn request_flood_does_not_starve_other_tasks() {
     needs_mounts();
-    let published =
+    let mount =
         MountedSubtree::with((0..200).map(|n| file(&format!("f{n}"), 1, &[1; 4096])).collect());
-    let other = fresh_id();
-    published.system.publish(other, vec![file("token", 1, b"sesame")]).unwrap();
-    published.system.admit(other, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-    let tree = published.system.tree_of(other).unwrap();
-    let is_over = AtomicBool::new(false);
+    let other_id = fresh_id();
+    mount.system.publish(other_id, vec![file("token", 1, b"sesame")]).unwrap();
+    mount.system.admit(other_id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
+    let tree = mount.system.tree_of(other_id).unwrap();
+    let is_done = AtomicBool::new(false);
     let mut longest = Duration::ZERO;
     thread::scope(|scope| {
         for _ in 0..4 {
-            scope.spawn(|| flood(&published, &is_over));
+            scope.spawn(|| flood(&mount, &is_done));
         }
         for _ in 0..300 {
-            let begun = Instant::now();
+            let start = Instant::now();
             assert_eq!(fs::read(path_in(&tree, "token")).unwrap(), b"sesame");
-            longest = longest.max(begun.elapsed());
+            longest = longest.max(start.elapsed());
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     });
     assert!(longest < Duration::from_secs(2), "{longest:?}");
 }

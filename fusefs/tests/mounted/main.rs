@@ -62,13 +62,13 @@ fn needs_host_root() {
     needs_mounts();
 }
 
-fn started(opens: Arc<dyn OpenObserver>) -> FileSystem {
-    started_for(opens, None)
+fn started(observer: Arc<dyn OpenObserver>) -> FileSystem {
+    started_for(observer, None)
 }
 
-fn started_for(opens: Arc<dyn OpenObserver>, alone: Option<ExclusiveOwner>) -> FileSystem {
+fn started_for(observer: Arc<dyn OpenObserver>, owner: Option<ExclusiveOwner>) -> FileSystem {
     let threads = NonZeroUsize::new(2).unwrap();
-    FileSystem::start(Options { key: [5; 16], threads, opens, alone }).unwrap()
+    FileSystem::start(Options { key: [5; 16], threads, opens: observer, alone: owner }).unwrap()
 }
 
 /// Returns an unused subtree ID.
@@ -78,7 +78,7 @@ fn fresh_id() -> SubtreeId {
 }
 
 fn file(name: &str, version: u64, bytes: &[u8]) -> File {
-    let content = Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes)).unwrap();
+    let content = Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes)).unwrap();
     File {
         name: FileName::parse(name).unwrap(),
         uid: 0,
@@ -117,7 +117,7 @@ impl MountedSubtree {
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, Errno> {
-        fs::read(self.path(name)).map_err(|fault| errno(&fault))
+        fs::read(self.path(name)).map_err(|error| errno(&error))
     }
 }
 
@@ -125,15 +125,15 @@ fn path_in(tree: &OwnedFd, name: &str) -> PathBuf {
     format!("/proc/{}/fd/{}/{name}", std::process::id(), tree.as_raw_fd()).into()
 }
 
-fn errno(fault: &io::Error) -> Errno {
-    Errno::from_raw_os_error(fault.raw_os_error().unwrap())
+fn errno(error: &io::Error) -> Errno {
+    Errno::from_raw_os_error(error.raw_os_error().unwrap())
 }
 
-/// Polls until `ask` returns `true`.
-fn wait_until(what: &str, mut ask: impl FnMut() -> bool) {
+/// Polls until `condition` returns `true`.
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
-    while !ask() {
-        assert!(Instant::now() < deadline, "timed out after 10 s: {what}");
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out after 10 s: {description}");
         thread::yield_now();
     }
 }

@@ -99,15 +99,15 @@ enum CallResult {
 
 fn calls() -> impl Strategy<Value = Vec<Call>> {
     let name = || 0..NAMES.len();
-    let open = || 0..6_usize;
+    let fd_index = || 0..6_usize;
     let length = || prop_oneof![0..10_usize, 4_000..5_000_usize, Just(300_000)];
-    let place = || prop_oneof![0..10_u64, 3_000..5_000_u64, Just(1 << 62), Just(u64::MAX >> 1)];
+    let offset = || prop_oneof![0..10_u64, 3_000..5_000_u64, Just(1 << 62), Just(u64::MAX >> 1)];
     let seek = prop_oneof![
-        place().prop_map(SeekFrom::Start),
+        offset().prop_map(SeekFrom::Start),
         (-9_000..9_000_i64).prop_map(SeekFrom::Current),
         (-9_000..9_000_i64).prop_map(SeekFrom::End),
-        place().prop_map(SeekFrom::Data),
-        place().prop_map(SeekFrom::Hole),
+        offset().prop_map(SeekFrom::Data),
+        offset().prop_map(SeekFrom::Hole),
     ];
     let access = prop_oneof![
         Just(Access::EXISTS),
@@ -122,25 +122,25 @@ fn calls() -> impl Strategy<Value = Vec<Call>> {
     ];
     let call = prop_oneof![
         6 => (name(), 0..FLAGS.len()).prop_map(|(name, flags)| Call::Open { name, flags }),
-        1 => open().prop_map(Call::Close),
-        3 => (open(), length()).prop_map(|(fd, length)| Call::Read(fd, length)),
-        3 => (open(), place(), length()).prop_map(|(fd, at, length)| Call::ReadAt(fd, at, length)),
-        2 => (open(), seek).prop_map(|(fd, to)| Call::Seek(fd, to)),
+        1 => fd_index().prop_map(Call::Close),
+        3 => (fd_index(), length()).prop_map(|(fd, length)| Call::Read(fd, length)),
+        3 => (fd_index(), offset(), length()).prop_map(|(fd, offset, length)| Call::ReadAt(fd, offset, length)),
+        2 => (fd_index(), seek).prop_map(|(fd, position)| Call::Seek(fd, position)),
         1 => name().prop_map(Call::Stat),
-        1 => open().prop_map(Call::StatOpen),
+        1 => fd_index().prop_map(Call::StatOpen),
         1 => (name(), access).prop_map(|(name, access)| Call::Access(name, access)),
         1 => name().prop_map(Call::ReadLink),
         1 => Just(Call::List),
-        1 => (open(), lock).prop_map(|(fd, lock)| Call::Lock(fd, lock)),
-        1 => (open(), length()).prop_map(|(fd, length)| Call::CopyOut(fd, length)),
-        1 => (open(), length()).prop_map(|(fd, length)| Call::SendOut(fd, length)),
-        1 => (open(), 0..9_u64).prop_map(|(fd, length)| Call::Truncate(fd, length)),
-        1 => open().prop_map(Call::Allocate),
-        1 => open().prop_map(Call::Sync),
-        1 => open().prop_map(Call::Advise),
-        1 => open().prop_map(Call::ChangeMode),
+        1 => (fd_index(), lock).prop_map(|(fd, lock)| Call::Lock(fd, lock)),
+        1 => (fd_index(), length()).prop_map(|(fd, length)| Call::CopyOut(fd, length)),
+        1 => (fd_index(), length()).prop_map(|(fd, length)| Call::SendOut(fd, length)),
+        1 => (fd_index(), 0..9_u64).prop_map(|(fd, length)| Call::Truncate(fd, length)),
+        1 => fd_index().prop_map(Call::Allocate),
+        1 => fd_index().prop_map(Call::Sync),
+        1 => fd_index().prop_map(Call::Advise),
+        1 => fd_index().prop_map(Call::ChangeMode),
         1 => name().prop_map(Call::Attribute),
-        1 => open().prop_map(Call::Write),
+        1 => fd_index().prop_map(Call::Write),
     ];
     prop::collection::vec(call, 1..60)
 }
@@ -153,7 +153,7 @@ struct TestMount {
 
 impl TestMount {
     fn call(&mut self, call: &Call) -> Result<CallResult, Errno> {
-        let done = |result: Result<(), Errno>| result.map(|()| CallResult::Done);
+        let to_result = |result: Result<(), Errno>| result.map(|()| CallResult::Done);
         match call {
             Call::Open { name, flags } => {
                 let flags = FLAGS[*flags] | OFlags::CLOEXEC;
@@ -166,11 +166,11 @@ impl TestMount {
                 Ok(stat_result(rustix::fs::statat(&self.tree, NAMES[*name], flags)?))
             }
             Call::Access(name, access) => {
-                done(rustix::fs::accessat(&self.tree, NAMES[*name], *access, AtFlags::empty()))
+                to_result(rustix::fs::accessat(&self.tree, NAMES[*name], *access, AtFlags::empty()))
             }
             Call::ReadLink(name) => {
-                let read = rustix::fs::readlinkat(&self.tree, NAMES[*name], Vec::new())?;
-                Ok(CallResult::Bytes(read.into_bytes()))
+                let target = rustix::fs::readlinkat(&self.tree, NAMES[*name], Vec::new())?;
+                Ok(CallResult::Bytes(target.into_bytes()))
             }
             Call::List => list(&self.tree),
             Call::Attribute(name) => {
@@ -178,84 +178,84 @@ impl TestMount {
                 let length = rustix::fs::getxattr(path, "user.none", &mut [0; 9])?;
                 Ok(CallResult::Number(length.try_into().unwrap()))
             }
-            Call::Close(at) => {
+            Call::Close(index) => {
                 if !self.open.is_empty() {
-                    self.open.remove(at % self.open.len());
+                    self.open.remove(index % self.open.len());
                 }
                 Ok(CallResult::Done)
             }
-            Call::Read(at, _)
-            | Call::ReadAt(at, ..)
-            | Call::Seek(at, _)
-            | Call::StatOpen(at)
-            | Call::Lock(at, _)
-            | Call::CopyOut(at, _)
-            | Call::SendOut(at, _)
-            | Call::Truncate(at, _)
-            | Call::Allocate(at)
-            | Call::Sync(at)
-            | Call::Advise(at)
-            | Call::ChangeMode(at)
-            | Call::Write(at) => match self.open.len() {
+            Call::Read(index, _)
+            | Call::ReadAt(index, ..)
+            | Call::Seek(index, _)
+            | Call::StatOpen(index)
+            | Call::Lock(index, _)
+            | Call::CopyOut(index, _)
+            | Call::SendOut(index, _)
+            | Call::Truncate(index, _)
+            | Call::Allocate(index)
+            | Call::Sync(index)
+            | Call::Advise(index)
+            | Call::ChangeMode(index)
+            | Call::Write(index) => match self.open.len() {
                 0 => Ok(CallResult::Done),
-                open => on_open(&self.open[at % open], call),
+                count => on_open(&self.open[index % count], call),
             },
         }
     }
 }
 
 fn on_open(fd: &OwnedFd, call: &Call) -> Result<CallResult, Errno> {
-    let done = |result: Result<(), Errno>| result.map(|()| CallResult::Done);
-    let count = |count: usize| CallResult::Number(count.try_into().unwrap());
+    let to_result = |result: Result<(), Errno>| result.map(|()| CallResult::Done);
+    let to_number = |count: usize| CallResult::Number(count.try_into().unwrap());
     match call {
         Call::Read(_, length) => {
             let mut bytes = vec![0; *length];
-            let read = rustix::io::read(fd, &mut bytes)?;
-            bytes.truncate(read);
+            let count = rustix::io::read(fd, &mut bytes)?;
+            bytes.truncate(count);
             Ok(CallResult::Bytes(bytes))
         }
         Call::ReadAt(_, offset, length) => {
             let mut bytes = vec![0; *length];
-            let read = rustix::io::pread(fd, &mut bytes, *offset)?;
-            bytes.truncate(read);
+            let count = rustix::io::pread(fd, &mut bytes, *offset)?;
+            bytes.truncate(count);
             Ok(CallResult::Bytes(bytes))
         }
         // Directory offsets are specific to each file system.
         Call::Seek(..) if rustix::fs::fstat(fd).map(stat_result)? == CallResult::Directory => {
             Ok(CallResult::Directory)
         }
-        Call::Seek(_, to) => rustix::fs::seek(fd, *to).map(CallResult::Number),
+        Call::Seek(_, position) => rustix::fs::seek(fd, *position).map(CallResult::Number),
         Call::StatOpen(_) => rustix::fs::fstat(fd).map(stat_result),
-        Call::Lock(_, lock) => done(rustix::fs::flock(fd, *lock)),
+        Call::Lock(_, lock) => to_result(rustix::fs::flock(fd, *lock)),
         Call::CopyOut(_, length) => {
             let out = rustix::fs::memfd_create("out", MemfdFlags::CLOEXEC)?;
             // The kernel may reject a copy across file systems. Programs fall back to reading after
             // any of these errors.
             match rustix::fs::copy_file_range(fd, None, &out, None, *length) {
                 Ok(_) | Err(Errno::XDEV | Errno::OPNOTSUPP | Errno::INVAL) => Ok(CallResult::Done),
-                Err(other) => Err(other),
+                Err(errno) => Err(errno),
             }
         }
         Call::SendOut(_, length) => {
             let out = rustix::fs::memfd_create("out", MemfdFlags::CLOEXEC)?;
-            rustix::fs::sendfile(&out, fd, None, *length).map(count)
+            rustix::fs::sendfile(&out, fd, None, *length).map(to_number)
         }
-        Call::Truncate(_, length) => done(rustix::fs::ftruncate(fd, *length)),
-        Call::Allocate(_) => done(rustix::fs::fallocate(fd, FallocateFlags::empty(), 0, 1)),
-        Call::Sync(_) => done(rustix::fs::fsync(fd)),
-        Call::Advise(_) => done(rustix::fs::fadvise(fd, 0, None, Advice::WillNeed)),
-        Call::ChangeMode(_) => done(rustix::fs::fchmod(fd, Mode::RWXU)),
-        Call::Write(_) => rustix::io::write(fd, b"x").map(count),
+        Call::Truncate(_, length) => to_result(rustix::fs::ftruncate(fd, *length)),
+        Call::Allocate(_) => to_result(rustix::fs::fallocate(fd, FallocateFlags::empty(), 0, 1)),
+        Call::Sync(_) => to_result(rustix::fs::fsync(fd)),
+        Call::Advise(_) => to_result(rustix::fs::fadvise(fd, 0, None, Advice::WillNeed)),
+        Call::ChangeMode(_) => to_result(rustix::fs::fchmod(fd, Mode::RWXU)),
+        Call::Write(_) => rustix::io::write(fd, b"x").map(to_number),
         other => unreachable!("{other:?} does not take a descriptor"),
     }
 }
 
-fn stat_result(of: rustix::fs::Stat) -> CallResult {
-    if rustix::fs::FileType::from_raw_mode(of.st_mode).is_dir() {
+fn stat_result(stat: rustix::fs::Stat) -> CallResult {
+    if rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir() {
         return CallResult::Directory;
     }
-    let time = (of.st_mtime, of.st_mtime_nsec);
-    CallResult::File(of.st_mode, of.st_uid, of.st_gid, of.st_nlink, of.st_size, time)
+    let time = (stat.st_mtime, stat.st_mtime_nsec);
+    CallResult::File(stat.st_mode, stat.st_uid, stat.st_gid, stat.st_nlink, stat.st_size, time)
 }
 
 fn list(tree: &OwnedFd) -> Result<CallResult, Errno> {
@@ -283,8 +283,8 @@ fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
         std::os::unix::fs::chown(&path, Some(file.uid), Some(file.gid)).unwrap();
         let mode = std::os::unix::fs::PermissionsExt::from_mode(file.mode);
         fs::set_permissions(&path, mode).unwrap();
-        let since = std::time::Duration::from_nanos(file.modified_ns.try_into().unwrap());
-        let modified = std::time::UNIX_EPOCH + since;
+        let since_epoch = std::time::Duration::from_nanos(file.modified_ns.try_into().unwrap());
+        let modified = std::time::UNIX_EPOCH + since_epoch;
         fs::File::open(&path).unwrap().set_modified(modified).unwrap();
     }
     rustix::mount::fsconfig_set_flag(context.as_fd(), "ro").unwrap();
@@ -297,22 +297,22 @@ fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
 #[ignore = "needs root: run .ci/run"]
 fn system_calls_behave_as_on_tmpfs() {
     needs_host_root();
-    let long: Vec<u8> = (0..300_000_u32).map(|number| number.to_le_bytes()[0]).collect();
-    let mut closed = file("closed", 1, b"nobody's");
-    (closed.mode, closed.uid, closed.gid) = (0, 1234, 4321);
+    let long_contents: Vec<u8> = (0..300_000_u32).map(|number| number.to_le_bytes()[0]).collect();
+    let mut unreadable = file("closed", 1, b"nobody's");
+    (unreadable.mode, unreadable.uid, unreadable.gid) = (0, 1234, 4321);
     let files =
-        vec![file("token", 1, b"sesame"), file("empty", 1, b""), file("long", 1, &long), closed];
-    let plain = tmpfs(&files);
-    let published = MountedSubtree::with(files);
-    let again = |tree: &OwnedFd| TestMount { tree: tree.try_clone().unwrap(), open: Vec::new() };
-    let compared =
+        vec![file("token", 1, b"sesame"), file("empty", 1, b""), file("long", 1, &long_contents), unreadable];
+    let tmpfs_tree = tmpfs(&files);
+    let mount = MountedSubtree::with(files);
+    let test_mount = |tree: &OwnedFd| TestMount { tree: tree.try_clone().unwrap(), open: Vec::new() };
+    let result =
         TestRunner::new(Config { cases: 400, failure_persistence: None, ..Config::default() }).run(
             &calls(),
             |calls| {
-                let mut ours = again(&published.tree);
-                let mut theirs = again(&plain);
+                let mut ours = test_mount(&mount.tree);
+                let mut theirs = test_mount(&tmpfs_tree);
                 for call in &calls {
-                    let given = ours.call(call);
+                    let actual = ours.call(call);
                     let expected = theirs.call(call);
                     // Before Linux 6.6, tmpfs does not support user attributes, so it cannot serve
                     // as the reference.
@@ -321,12 +321,12 @@ fn system_calls_behave_as_on_tmpfs() {
                         (_, expected) => expected,
                     };
                     prop_assert!(
-                        given == expected,
-                        "{call:?} returned {given:?}, but {expected:?} on tmpfs"
+                        actual == expected,
+                        "{call:?} returned {actual:?}, but {expected:?} on tmpfs"
                     );
                 }
                 Ok(())
             },
         );
-    compared.unwrap_or_else(|difference| panic!("{difference}"));
+    result.unwrap_or_else(|difference| panic!("{difference}"));
 }

@@ -21,7 +21,7 @@ impl Algorithm {
     pub const ALL: [Self; 4] = [Self::Es256, Self::Es384, Self::EdDsa, Self::Rs256];
 
     pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.as_str() == text)
+        Self::ALL.into_iter().find(|algorithm| algorithm.as_str() == text)
     }
 
     pub fn as_str(self) -> &'static str {
@@ -98,18 +98,18 @@ impl PublicKeyData for AccountKey {
 
 /// Encodes a positive number as DER, if its length is within the limits.
 fn integer(mut digits: Vec<u8>, bytes_min: usize, bytes_max: usize) -> Option<Vec<u8>> {
-    let fits = digits.len() < bytes_max;
+    let is_within_max = digits.len() < bytes_max;
     if *digits.first()? >= 0x80 {
         digits.insert(0, 0);
     }
-    der(0x02, &digits).filter(|_| fits && digits.len() >= bytes_min)
+    der(0x02, &digits).filter(|_| is_within_max && digits.len() >= bytes_min)
 }
 
 fn der(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
-    let head = match u16::try_from(content.len()).ok()?.to_be_bytes() {
+    let header = match u16::try_from(content.len()).ok()?.to_be_bytes() {
         [0, low @ ..0x80] => vec![tag, low],
         [0, low] => vec![tag, 0x81, low],
         [high, low] => vec![tag, 0x82, high, low],
     };
-    Some([&head, content].concat())
+    Some([&header, content].concat())
 }

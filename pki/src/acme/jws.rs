@@ -112,10 +112,10 @@ impl Binding {
     pub fn binds(&self, secret: &[u8], key: &AccountKey, url: &str) -> bool {
         let Parts { payload, signed, signature, .. } = &self.parts;
         let header = ["alg", "url", "nonce"].map(|name| self.parts.text(name));
-        let bound = || AccountKey::parse(Object(&parse_object("the key", payload)?));
+        let bound_key = || AccountKey::parse(Object(&parse_object("the key", payload)?));
         hmac::verify(&hmac::Key::new(HMAC_SHA256, secret), signed.as_bytes(), signature).is_ok()
             && header == [Ok(Some("HS256")), Ok(Some(url)), Ok(None)]
-            && bound().as_ref() == Ok(key)
+            && bound_key().as_ref() == Ok(key)
     }
 
     /// Returns the binding in compact serialization.

@@ -76,11 +76,11 @@ pub struct Identifier {
 impl Identifier {
     /// Returns the name in normal form.
     pub fn name(&self) -> Result<Name, Problem> {
-        let rejected = |detail: String| Err(ProblemKind::RejectedIdentifier.because(detail));
+        let reject = |detail: String| Err(ProblemKind::RejectedIdentifier.because(detail));
         match (self.kind.as_str(), Name::parse(&self.value)) {
             ("dns", Ok(name @ Name::Dns(_))) | ("ip", Ok(name @ Name::Ip(_))) => Ok(name),
-            ("dns" | "ip", Ok(name)) => rejected(format!("{name} is not of type {}", self.kind)),
-            ("dns" | "ip", Err(error)) => rejected(error.to_string()),
+            ("dns" | "ip", Ok(name)) => reject(format!("{name} is not of type {}", self.kind)),
+            ("dns" | "ip", Err(error)) => reject(error.to_string()),
             _ => Err(ProblemKind::UnsupportedIdentifier.because("expected the type dns or ip")),
         }
     }
@@ -146,16 +146,16 @@ fn parse_new_account(body: Object<'_>) -> Result<Operation<'static>, Problem> {
 }
 
 fn parse_contacts(body: Object<'_>) -> Result<Option<Vec<String>>, Problem> {
-    let Some(all) = body.member("contact", Value::as_array)? else { return Ok(None) };
+    let Some(contacts) = body.member("contact", Value::as_array)? else { return Ok(None) };
     let detail = format!("expected at most {CONTACTS_MAX} contacts like mailto:ops@example.com");
-    let parse = |one| match as_word(one) {
+    let parse = |contact| match as_word(contact) {
         Some(url) if !url.starts_with("mailto:") => {
             Err(ProblemKind::UnsupportedContact.because(&detail))
         }
-        Some(url) if url.contains('@') && all.len() <= CONTACTS_MAX => Ok(url),
+        Some(url) if url.contains('@') && contacts.len() <= CONTACTS_MAX => Ok(url),
         _ => Err(ProblemKind::InvalidContact.because(&detail)),
     };
-    all.iter().map(parse).collect::<Result<_, _>>().map(Some)
+    contacts.iter().map(parse).collect::<Result<_, _>>().map(Some)
 }
 
 fn parse_key_change(url: &str, payload: &[u8]) -> Result<Operation<'static>, Problem> {
@@ -172,17 +172,17 @@ fn parse_key_change(url: &str, payload: &[u8]) -> Result<Operation<'static>, Pro
 }
 
 fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
-    let all = body.required("identifiers", Value::as_array)?;
-    if !(1..=NAMES_MAX).contains(&all.len()) {
+    let entries = body.required("identifiers", Value::as_array)?;
+    if !(1..=NAMES_MAX).contains(&entries.len()) {
         return Err(malformed(format!("an order must have 1 to {NAMES_MAX} identifiers")));
     }
     if body.member("notBefore", Some)?.is_some() {
         return Err(malformed("'notBefore' is not supported: certificates are valid immediately"));
     }
-    let identifier = |one: &Value| {
-        Some(Identifier { kind: as_word(one.get("type")?)?, value: as_word(one.get("value")?)? })
+    let parse_identifier = |entry: &Value| {
+        Some(Identifier { kind: as_word(entry.get("type")?)?, value: as_word(entry.get("value")?)? })
     };
-    let identifiers = all.iter().map(identifier).collect::<Option<_>>().ok_or_else(|| {
+    let identifiers = entries.iter().map(parse_identifier).collect::<Option<_>>().ok_or_else(|| {
         malformed(format!(
             "an identifier needs a 'type' and a 'value' of at most {TEXT_BYTES_MAX} ASCII characters"
         ))

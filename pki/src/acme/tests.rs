@@ -30,36 +30,36 @@ fn rsa(modulus: &[u8]) -> Value {
 
 #[test]
 fn signatures_verify_and_digests_match_certificates() {
-    let [p384, ed] = [&rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519]
-        .map(|kind| KeyPair::generate_for(kind).unwrap());
-    let big = KeyPair::from_pem(include_str!("../../vectors/authority-rsa-key.pem")).unwrap();
+    let [p384, ed25519] = [&rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519]
+        .map(|algorithm| KeyPair::generate_for(algorithm).unwrap());
+    let rsa_key = KeyPair::from_pem(include_str!("../../vectors/authority-rsa-key.pem")).unwrap();
     let (x, y) = p384.der_bytes()[1..].split_at(48);
-    let point = json!({"kty": "EC", "crv": "P-384", "x": encode_url(x), "y": encode_url(y)});
-    let okp = json!({"kty": "OKP", "crv": "Ed25519", "x": encode_url(ed.der_bytes())});
+    let ec_jwk = json!({"kty": "EC", "crv": "P-384", "x": encode_url(x), "y": encode_url(y)});
+    let okp_jwk = json!({"kty": "OKP", "crv": "Ed25519", "x": encode_url(ed25519.der_bytes())});
     let random = SystemRandom::new();
-    let kind = &ECDSA_P384_SHA384_FIXED_SIGNING;
-    let fixed = EcdsaKeyPair::from_pkcs8(kind, p384.serialized_der(), &random).unwrap();
-    let by_rsa =
-        |start| request("RS256", &rsa(&big.der_bytes()[start..265]), |it| big.sign(it).unwrap());
+    let algorithm = &ECDSA_P384_SHA384_FIXED_SIGNING;
+    let fixed_signer = EcdsaKeyPair::from_pkcs8(algorithm, p384.serialized_der(), &random).unwrap();
+    let rsa_request =
+        |start| request("RS256", &rsa(&rsa_key.der_bytes()[start..265]), |message| rsa_key.sign(message).unwrap());
     for (key, signed) in [
-        (&p384, request("ES384", &point, |it| fixed.sign(&random, it).unwrap().as_ref().to_vec())),
-        (&ed, request("EdDSA", &okp, |it| ed.sign(it).unwrap())),
+        (&p384, request("ES384", &ec_jwk, |message| fixed_signer.sign(&random, message).unwrap().as_ref().to_vec())),
+        (&ed25519, request("EdDSA", &okp_jwk, |message| ed25519.sign(message).unwrap())),
         // The modulus with and without a leading zero.
-        (&big, by_rsa(8)),
-        (&big, by_rsa(9)),
+        (&rsa_key, rsa_request(8)),
+        (&rsa_key, rsa_request(9)),
     ] {
         let expected = digest(&SHA256, &key.subject_public_key_info());
         assert_eq!(signer(&signed).unwrap().digest().bytes(), expected.as_ref());
         for (name, value) in
             [("payload", ""), ("payload", "e30="), ("header", ""), ("signatures", "")]
         {
-            let mut changed = signed.clone();
-            changed[name] = value.into();
-            assert_eq!(signer(&changed), Err(ProblemKind::Malformed), "{changed}");
+            let mut tampered = signed.clone();
+            tampered[name] = value.into();
+            assert_eq!(signer(&tampered), Err(ProblemKind::Malformed), "{tampered}");
         }
     }
-    let as_der = request("ES384", &point, |it| p384.sign(it).unwrap());
-    assert_eq!(signer(&as_der), Err(ProblemKind::Malformed));
+    let der_signed = request("ES384", &ec_jwk, |message| p384.sign(message).unwrap());
+    assert_eq!(signer(&der_signed), Err(ProblemKind::Malformed));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn nonce_lasts_an_hour_in_its_own_cluster() {
     let nonce = Nonce { at_nanos: 100 * MINUTE, random: 7 };
     let parse = |salt: &[u8], minute| Nonce::parse(&nonce.encode(b"own"), salt, minute * MINUTE);
     assert_eq!(
-        [40, 99, 159, 160].map(|at| parse(b"own", at)),
+        [40, 99, 159, 160].map(|minute| parse(b"own", minute)),
         [None, Some(nonce), Some(nonce), None]
     );
     assert_eq!(parse(b"other", 100), None);

@@ -21,20 +21,20 @@ const SHA256: [u8; 12] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 
 fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let [high, low] = u16::try_from(body.len()).unwrap().to_be_bytes();
-    let head = match (high, low) {
+    let header = match (high, low) {
         (0, 0..0x80) => vec![tag, low],
         (0, _) => vec![tag, 0x81, low],
         _ => vec![tag, 0x82, high, low],
     };
-    [head, body].concat()
+    [header, body].concat()
 }
 
 /// Builds and signs a request from its parts.
 fn request(version: u8, attributes: &[u8], key: &SigningKey<'_>) -> Vec<u8> {
     let spki = rcgen::PublicKeyData::subject_public_key_info(key);
-    let about = der(0x30, &[&[2, 1, version], &[0x30, 0], &spki, &der(0xa0, &[attributes])]);
-    let signature = der(3, &[&[0], &key.sign(&about).unwrap()]);
-    der(0x30, &[&about, &SHA256, &signature])
+    let info = der(0x30, &[&[2, 1, version], &[0x30, 0], &spki, &der(0xa0, &[attributes])]);
+    let signature = der(3, &[&[0], &key.sign(&info).unwrap()]);
+    der(0x30, &[&info, &SHA256, &signature])
 }
 
 /// Converts a PEM request to DER.
@@ -54,8 +54,8 @@ fn only_the_public_key_is_used() {
         let leaf = root.leaf(&plan(Role::Worker), &key);
         let claim = verify_chain(&[&leaf], &root.pem, NOW).unwrap();
         assert_eq!((claim.role, claim.key), (Role::Worker, key.digest()), "{name}");
-        let has = |text: &str| leaf.windows(text.len()).any(|part| part == text.as_bytes());
-        assert!(!has("another") && !has("swarm-manager") && !has("swarm-ca"), "{name}");
+        let contains = |text: &str| leaf.windows(text.len()).any(|part| part == text.as_bytes());
+        assert!(!contains("another") && !contains("swarm-manager") && !contains("swarm-ca"), "{name}");
     }
 }
 
@@ -67,8 +67,8 @@ fn generated_csr_is_valid_and_contains_only_the_key() {
     assert_eq!(read(pem.replace('\n', "\r\n").as_bytes()), Ok(key.public_key()));
     let der = body(&pem);
     let (_, request) = X509CertificationRequest::from_der(&der).unwrap();
-    let about = request.certification_request_info;
-    assert_eq!((about.subject.iter().count(), about.attributes().len()), (0, 0));
+    let info = request.certification_request_info;
+    assert_eq!((info.subject.iter().count(), info.attributes().len()), (0, 0));
 }
 
 // Covers cases C5, C6, C7, C8 in docs/attacks.md.
@@ -95,12 +95,12 @@ fn unsupported_keys_and_algorithms_are_rejected() {
 fn off_curve_points_are_rejected() {
     let plain = body(vector!("plain").1);
     let point = bytes_of(KEY.trim());
-    let at = plain.windows(65).position(|part| part == point).unwrap();
-    for (name, other) in
+    let offset = plain.windows(65).position(|part| part == point).unwrap();
+    for (name, coordinates) in
         [("zero", [0_u8; 64]), ("ones", [1; 64]), ("larger than the prime", [0xff; 64])]
     {
         let mut changed = plain.clone();
-        changed[at + 1..at + 65].copy_from_slice(&other);
+        changed[offset + 1..offset + 65].copy_from_slice(&coordinates);
         assert_eq!(read(&changed), Err(CsrError::Signature), "{name}");
     }
 }
@@ -142,10 +142,10 @@ fn malformed_framing_and_trailing_data_are_rejected() {
 #[test]
 fn changing_any_byte_invalidates_the_csr() {
     let der = body(&make(&new_key()).unwrap());
-    for place in 0..der.len() {
+    for index in 0..der.len() {
         let mut changed = der.clone();
-        changed[place] ^= 1;
-        assert!(read(&changed).is_err(), "byte {place}");
+        changed[index] ^= 1;
+        assert!(read(&changed).is_err(), "byte {index}");
     }
 }
 
@@ -170,14 +170,14 @@ fn attributes_are_ignored_but_version_is_checked() {
 fn size_is_checked_before_parsing() {
     let key = new_key();
     let base = request(0, &der(0x30, &[&[6, 3, 0x2a, 3, 4], &der(0x31, &[&der(4, &[])])]), &key);
-    let with = |bytes: usize| {
+    let padded_request = |bytes: usize| {
         let value = der(4, &[&vec![0; bytes]]);
         request(0, &der(0x30, &[&[6, 3, 0x2a, 3, 4], &der(0x31, &[&value])]), &key)
     };
     // Leave some slack, since length fields and signatures vary by a few bytes.
-    let fits = with(CSR_BYTES_MAX - base.len() - 16);
-    assert!(fits.len() <= CSR_BYTES_MAX && fits.len() > CSR_BYTES_MAX - 32, "{}", fits.len());
-    assert_eq!(read(&fits), Ok(key.public_key()));
+    let largest = padded_request(CSR_BYTES_MAX - base.len() - 16);
+    assert!(largest.len() <= CSR_BYTES_MAX && largest.len() > CSR_BYTES_MAX - 32, "{}", largest.len());
+    assert_eq!(read(&largest), Ok(key.public_key()));
     for bytes in [CSR_BYTES_MAX + 1, 5_000_000] {
         assert_eq!(read(&vec![0x30; bytes]), Err(CsrError::TooLarge { bytes }));
         assert_eq!(read(&vec![b'-'; bytes]), Err(CsrError::TooLarge { bytes }));

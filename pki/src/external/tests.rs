@@ -20,18 +20,18 @@ fn response(der: &[u8]) -> String {
 fn sign_request_matches_swarm_format() {
     let key = new_key();
     let request = csr::make(&key).unwrap();
-    let asked: Value = serde_json::from_str(&sign_request(&REQUESTED, request.as_bytes())).unwrap();
-    assert_eq!(asked["hosts"], json!(["swarm-manager", NODE, "swarm-ca"]));
+    let body: Value = serde_json::from_str(&sign_request(&REQUESTED, request.as_bytes())).unwrap();
+    assert_eq!(body["hosts"], json!(["swarm-manager", NODE, "swarm-ca"]));
     assert_eq!(
-        asked["subject"],
+        body["subject"],
         json!({ "CN": NODE, "names": [{ "OU": "swarm-manager", "O": CLUSTER }] })
     );
-    assert_eq!(asked["certificate_request"], request.as_str());
+    assert_eq!(body["certificate_request"], request.as_str());
     // A DER request is converted to PEM.
     let der = pem::blocks(&request, "CERTIFICATE REQUEST").unwrap().remove(0);
-    let asked: Value = serde_json::from_str(&sign_request(&REQUESTED, &der)).unwrap();
-    let sent = asked["certificate_request"].as_str().unwrap();
-    assert_eq!(csr::read(sent.as_bytes()).unwrap(), key.public_key());
+    let body: Value = serde_json::from_str(&sign_request(&REQUESTED, &der)).unwrap();
+    let sent_csr = body["certificate_request"].as_str().unwrap();
+    assert_eq!(csr::read(sent_csr.as_bytes()).unwrap(), key.public_key());
 }
 
 #[test]
@@ -39,10 +39,10 @@ fn valid_certificate_is_accepted() {
     let root = Root::new();
     let key = new_key().public_key();
     let leaf = root.leaf(&plan(Role::Manager), &key);
-    let taken =
+    let pem =
         parse_response(response(&leaf).as_bytes(), &REQUESTED, &key, &root.pem, NOW).unwrap();
-    assert_eq!(fixture::only(&taken), leaf);
-    assert!(taken.lines().all(|line| line.len() <= 64), "{taken}");
+    assert_eq!(fixture::only(&pem), leaf);
+    assert!(pem.lines().all(|line| line.len() <= 64), "{pem}");
 }
 
 #[test]
@@ -50,20 +50,20 @@ fn mismatched_certificate_is_rejected() {
     let root = Root::new();
     let key = new_key().public_key();
     let issue = |plan: &LeafPlan<'_>| root.leaf(plan, &key);
-    let of = |role| plan(role);
+    let plan_for = |role| plan(role);
     let forge = |change: fn(&mut CertificateParams)| {
-        let mut params = crate::leaf::params(&of(Role::Manager), &key, NOW + DAY).unwrap();
+        let mut params = crate::leaf::params(&plan_for(Role::Manager), &key, NOW + DAY).unwrap();
         change(&mut params);
         root.sign(&params, &key)
     };
-    let refused = |der: &[u8], root: &Root, now_secs| {
+    let error_for = |der: &[u8], root: &Root, now_secs| {
         parse_response(response(der).as_bytes(), &REQUESTED, &key, &root.pem, now_secs).unwrap_err()
     };
     for (der, expected) in [
-        (issue(&of(Role::Worker)), CaResponseError::Subject),
-        (issue(&LeafPlan { node: "another", ..of(Role::Manager) }), CaResponseError::Subject),
-        (issue(&LeafPlan { cluster: "another", ..of(Role::Manager) }), CaResponseError::Subject),
-        (root.leaf(&of(Role::Manager), &new_key().public_key()), CaResponseError::Key),
+        (issue(&plan_for(Role::Worker)), CaResponseError::Subject),
+        (issue(&LeafPlan { node: "another", ..plan_for(Role::Manager) }), CaResponseError::Subject),
+        (issue(&LeafPlan { cluster: "another", ..plan_for(Role::Manager) }), CaResponseError::Subject),
+        (root.leaf(&plan_for(Role::Manager), &new_key().public_key()), CaResponseError::Key),
         // The name `swarm-ca` is required, because nodes verify it when they request a certificate.
         (
             forge(|params| {
@@ -88,19 +88,19 @@ fn mismatched_certificate_is_rejected() {
             CaResponseError::Certificate(IdentityError::Authority),
         ),
     ] {
-        assert_eq!(refused(&der, &root, NOW), expected);
+        assert_eq!(error_for(&der, &root, NOW), expected);
     }
-    let good = issue(&of(Role::Manager));
-    let foreign = refused(&good, &Root::of(2, NOW), NOW);
+    let valid_leaf = issue(&plan_for(Role::Manager));
+    let foreign = error_for(&valid_leaf, &Root::of(2, NOW), NOW);
     assert_eq!(foreign, CaResponseError::Certificate(IdentityError::UnknownIssuer));
-    let late = refused(&good, &root, NOW + DAY + 1);
-    assert_eq!(late, CaResponseError::Certificate(IdentityError::Expired { secs: 1 }));
-    let short = refused(&good, &root, NOW + DAY - 2 * HOUR + 1);
-    assert_eq!(short, CaResponseError::Lifetime { left_secs: 2 * HOUR - 1 });
-    assert_eq!(refused(&good, &root, NOW + DAY / 2), CaResponseError::Due);
-    let endless = forge(|params| params.not_after = rcgen::date_time_ymd(4_000, 1, 1));
-    let refusal = refused(&endless, &root, NOW);
-    assert!(matches!(refusal, CaResponseError::Lifetime { .. }), "{refusal}");
+    let expired = error_for(&valid_leaf, &root, NOW + DAY + 1);
+    assert_eq!(expired, CaResponseError::Certificate(IdentityError::Expired { secs: 1 }));
+    let short_lived = error_for(&valid_leaf, &root, NOW + DAY - 2 * HOUR + 1);
+    assert_eq!(short_lived, CaResponseError::Lifetime { left_secs: 2 * HOUR - 1 });
+    assert_eq!(error_for(&valid_leaf, &root, NOW + DAY / 2), CaResponseError::Due);
+    let long_lived = forge(|params| params.not_after = rcgen::date_time_ymd(4_000, 1, 1));
+    let error = error_for(&long_lived, &root, NOW);
+    assert!(matches!(error, CaResponseError::Lifetime { .. }), "{error}");
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn response_without_certificate_gives_specific_error() {
     let root = Root::new();
     let key = new_key().public_key();
     let leaf = fixture::to_pem(&root.leaf(&plan(Role::Manager), &key));
-    let of =
+    let success_body =
         |certificate: &str| json!({ "success": true, "result": { "certificate": certificate } });
     for (body, expected) in [
         (String::new(), CaResponseError::Form),
@@ -121,14 +121,14 @@ fn response_without_certificate_gives_specific_error() {
             json!({ "success": false, "errors": [{ "code": 1003, "message": "no" }] }).to_string(),
             CaResponseError::Refused { code: Some(1003) },
         ),
-        (of("no").to_string(), CaResponseError::Pem(PemError::Outside { line: 1 })),
-        (of(&leaf.repeat(2)).to_string(), CaResponseError::Count { count: 2 }),
+        (success_body("no").to_string(), CaResponseError::Pem(PemError::Outside { line: 1 })),
+        (success_body(&leaf.repeat(2)).to_string(), CaResponseError::Count { count: 2 }),
     ] {
-        let refused = parse_response(body.as_bytes(), &REQUESTED, &key, &root.pem, NOW);
-        assert_eq!(refused, Err(expected), "{body:.80}");
+        let result = parse_response(body.as_bytes(), &REQUESTED, &key, &root.pem, NOW);
+        assert_eq!(result, Err(expected), "{body:.80}");
     }
-    let refused = CaResponseError::Refused { code: Some(1003) }.to_string();
-    assert_eq!(refused, "the CA rejected the request with code 1003: check the CA's log");
+    let message = CaResponseError::Refused { code: Some(1003) }.to_string();
+    assert_eq!(message, "the CA rejected the request with code 1003: check the CA's log");
 }
 
 #[test]
@@ -138,31 +138,31 @@ fn external_cross_certificate_is_validated() {
     let plan =
         RootPlan { cluster: CLUSTER, generation: 2, now_secs: NOW, serial: [9; SERIAL_BYTES] };
     let new = issue_printable_root(&plan, &key).unwrap();
-    let asked: Value = serde_json::from_str(&cross_sign_request(&new, &key).unwrap()).unwrap();
+    let body: Value = serde_json::from_str(&cross_sign_request(&new, &key).unwrap()).unwrap();
     assert_eq!(
-        (&asked["profile"], &asked["subject"]["names"]),
+        (&body["profile"], &body["subject"]["names"]),
         (&json!("CA"), &json!([{ "O": CLUSTER }]))
     );
-    let name = asked["subject"]["CN"].as_str().unwrap();
+    let name = body["subject"]["CN"].as_str().unwrap();
     assert!(name.starts_with("Coffer Root g2 "), "{name}");
-    let request = asked["certificate_request"].as_str().unwrap();
+    let request = body["certificate_request"].as_str().unwrap();
     assert_eq!(csr::read(request.as_bytes()), Ok(key.public_key()));
 
     let new = Root { pem: new, key };
-    let taken = |der: &[u8], new: &str, old: &str| {
+    let parse = |der: &[u8], new: &str, old: &str| {
         parse_cross_response(response(der).as_bytes(), new, old, NOW).map(|pem| fixture::only(&pem))
     };
     let cross = new.crossed_by(&old, NOW);
-    assert_eq!(taken(&cross, &new.pem, &old.pem), Ok(cross.clone()));
+    assert_eq!(parse(&cross, &new.pem, &old.pem), Ok(cross.clone()));
     let other = Root::of(3, NOW);
-    assert_eq!(taken(&cross, &other.pem, &old.pem), Err(CaResponseError::Key));
-    let foreign = taken(&cross, &new.pem, &other.pem);
+    assert_eq!(parse(&cross, &other.pem, &old.pem), Err(CaResponseError::Key));
+    let foreign = parse(&cross, &new.pem, &other.pem);
     assert_eq!(foreign, Err(CaResponseError::Certificate(IdentityError::Signature)));
     // The subject has the same text but a different encoding.
     let renamed = Root { pem: issue_root(&plan, &new.key).unwrap(), key: new_key() };
-    assert_eq!(taken(&cross, &renamed.pem, &old.pem), Err(CaResponseError::Subject));
+    assert_eq!(parse(&cross, &renamed.pem, &old.pem), Err(CaResponseError::Subject));
     let leaf = old.leaf(&fixture::plan(Role::Manager), &new_key().public_key());
-    let no_root = taken(&leaf, &new.pem, &old.pem);
+    let no_root = parse(&leaf, &new.pem, &old.pem);
     assert!(
         matches!(no_root, Err(CaResponseError::Certificate(IdentityError::Root(_)))),
         "{no_root:?}"

@@ -47,10 +47,10 @@ fn dns(params: &mut CertificateParams, name: &str) {
 // Covers cases C31, C32 in docs/attacks.md.
 #[test]
 fn subject_requires_each_attribute_exactly_once() {
-    let subject = Err(IdentityError::Subject);
+    let bad_subject = Err(IdentityError::Subject);
     assert_verification(&[
         ("nothing", |_| {}, Ok(())),
-        ("two units", |params| add_unit(params, "swarm-manager"), subject),
+        ("two units", |params| add_unit(params, "swarm-manager"), bad_subject),
         (
             "other unit",
             |params| {
@@ -70,62 +70,62 @@ fn subject_requires_each_attribute_exactly_once() {
             |params| {
                 params.distinguished_name.remove(DnType::OrganizationalUnitName);
             },
-            subject,
+            bad_subject,
         ),
         (
             "two names",
             |params| {
                 params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "n");
             },
-            subject,
+            bad_subject,
         ),
         (
             "two organizations",
             |params| {
                 params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), "c");
             },
-            subject,
+            bad_subject,
         ),
         (
             "a country",
             |params| {
                 params.distinguished_name.push(DnType::CountryName, "XX");
             },
-            subject,
+            bad_subject,
         ),
-        ("empty", |params| params.distinguished_name = DistinguishedName::new(), subject),
+        ("empty", |params| params.distinguished_name = DistinguishedName::new(), bad_subject),
     ]);
 }
 
 // Covers cases C14, C31, C32 in docs/attacks.md.
 #[test]
 fn subject_ids_must_be_lowercase_alphanumeric() {
-    let subject = Err(IdentityError::Subject);
-    let id = Err(IdentityError::Id);
+    let bad_subject = Err(IdentityError::Subject);
+    let bad_id = Err(IdentityError::Id);
     assert_verification(&[
-        ("trailing space", |params| common_name(params, "n0de56789abcdefghijklmnop "), id),
-        ("capitals", |params| common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), id),
+        ("trailing space", |params| common_name(params, "n0de56789abcdefghijklmnop "), bad_id),
+        ("capitals", |params| common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), bad_id),
         (
             "lookalike character",
             |params| common_name(params, "n0de56789abcdefghijklmn\u{43e}p"),
-            id,
+            bad_id,
         ),
-        ("nul", |params| common_name(params, "n0de56789abcdefghijklmnop\0"), id),
-        ("long", |params| common_name(params, "n".repeat(64)), id),
-        ("none", |params| common_name(params, ""), id),
+        ("nul", |params| common_name(params, "n0de56789abcdefghijklmnop\0"), bad_id),
+        ("long", |params| common_name(params, "n".repeat(64)), bad_id),
+        ("none", |params| common_name(params, ""), bad_id),
         (
             "BMPString encoding",
             |params| {
                 common_name(params, DnValue::BmpString(NODE.try_into().unwrap()));
             },
-            subject,
+            bad_subject,
         ),
         (
             "TeletexString encoding",
             |params| {
                 common_name(params, DnValue::TeletexString(NODE.try_into().unwrap()));
             },
-            subject,
+            bad_subject,
         ),
         (
             "printable",
@@ -140,10 +140,10 @@ fn subject_ids_must_be_lowercase_alphanumeric() {
 // Covers cases C31, C32 in docs/attacks.md.
 #[test]
 fn alternative_names_must_match_the_subject() {
-    let wrong = Err(IdentityError::Names);
+    let bad_names = Err(IdentityError::Names);
     let id = format!("spiffe://{CLUSTER}.coffer.internal/node/{NODE}");
     let root = Root::new();
-    for other in [
+    for bad_uri in [
         id.replace("node/", "node//"),
         id.replace("node/", "x/../node/"),
         id.replace("/node/", "%2fnode/"),
@@ -153,8 +153,8 @@ fn alternative_names_must_match_the_subject() {
         format!("{id}?"),
         format!("{id}/{}", "x".repeat(2_048 - id.len())),
     ] {
-        let leaf = root.forge(|params| uri(params, &other));
-        assert_eq!(verify_chain(&[&leaf], &root.pem, NOW).map(|_| ()), wrong, "{other}");
+        let leaf = root.forge(|params| uri(params, &bad_uri));
+        assert_eq!(verify_chain(&[&leaf], &root.pem, NOW).map(|_| ()), bad_names, "{bad_uri}");
     }
     assert_verification(&[
         (
@@ -162,15 +162,15 @@ fn alternative_names_must_match_the_subject() {
             |params| {
                 params.subject_alt_names.push(SanType::URI("spiffe://a/b".try_into().unwrap()));
             },
-            wrong,
+            bad_names,
         ),
         (
             "duplicate URI",
             |params| {
-                let again = params.subject_alt_names.last().unwrap().clone();
-                params.subject_alt_names.push(again);
+                let duplicate = params.subject_alt_names.last().unwrap().clone();
+                params.subject_alt_names.push(duplicate);
             },
-            wrong,
+            bad_names,
         ),
         (
             "no URI",
@@ -179,23 +179,23 @@ fn alternative_names_must_match_the_subject() {
             },
             Ok(()),
         ),
-        ("another node's DNS name", |params| dns(params, "another"), wrong),
-        ("the other role's DNS name", |params| dns(params, "swarm-worker"), wrong),
+        ("another node's DNS name", |params| dns(params, "another"), bad_names),
+        ("the other role's DNS name", |params| dns(params, "swarm-worker"), bad_names),
         (
             "IP address",
             |params| {
                 params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
             },
-            wrong,
+            bad_names,
         ),
         (
             "missing role name",
             |params| {
                 params.subject_alt_names.remove(0);
             },
-            wrong,
+            bad_names,
         ),
-        ("none", |params| params.subject_alt_names.clear(), wrong),
+        ("none", |params| params.subject_alt_names.clear(), bad_names),
         (
             "worker with the CA name",
             |params| {
@@ -203,7 +203,7 @@ fn alternative_names_must_match_the_subject() {
                 params.subject_alt_names.remove(0);
                 dns(params, "swarm-worker");
             },
-            wrong,
+            bad_names,
         ),
     ]);
 }
@@ -212,28 +212,28 @@ fn alternative_names_must_match_the_subject() {
 #[test]
 fn key_usages_must_match_the_node_profile() {
     use ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
-    let purpose = Err(IdentityError::Purpose);
-    let usage = Err(IdentityError::KeyUsage);
-    let authority = Err(IdentityError::Authority);
+    let bad_purpose = Err(IdentityError::Purpose);
+    let bad_usage = Err(IdentityError::KeyUsage);
+    let bad_constraints = Err(IdentityError::Authority);
     assert_verification(&[
-        ("server only", |params| params.extended_key_usages = vec![ServerAuth], purpose),
-        ("client only", |params| params.extended_key_usages = vec![ClientAuth], purpose),
-        ("any", |params| params.extended_key_usages = vec![Any], purpose),
-        ("none", |params| params.extended_key_usages.clear(), purpose),
-        ("no usage", |params| params.key_usages.clear(), usage),
-        ("other usage", |params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement], usage),
+        ("server only", |params| params.extended_key_usages = vec![ServerAuth], bad_purpose),
+        ("client only", |params| params.extended_key_usages = vec![ClientAuth], bad_purpose),
+        ("any", |params| params.extended_key_usages = vec![Any], bad_purpose),
+        ("none", |params| params.extended_key_usages.clear(), bad_purpose),
+        ("no usage", |params| params.key_usages.clear(), bad_usage),
+        ("other usage", |params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement], bad_usage),
         (
             "certificate signing",
             |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign),
-            usage,
+            bad_usage,
         ),
         (
             "key encipherment, as in Swarm",
             |params| params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
             Ok(()),
         ),
-        ("authority", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), authority),
-        ("no basic constraints", |params| params.is_ca = IsCa::NoCa, authority),
+        ("authority", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), bad_constraints),
+        ("no basic constraints", |params| params.is_ca = IsCa::NoCa, bad_constraints),
     ]);
 }
 
@@ -350,10 +350,10 @@ fn validity_period_is_inclusive() {
     }
     // We never issue a certificate that outlives its root, but one that does must expire with the
     // root.
-    let long = root.forge(|params| params.not_after = rcgen::date_time_ymd(2099, 1, 1));
-    assert_eq!(verify_chain(&[&long], &root.pem, ROOT_END).map(|_| ()), Ok(()));
-    let late = verify_chain(&[&long], &root.pem, ROOT_END + 1);
-    assert_eq!(late, Err(IdentityError::RootExpired { secs: 1 }));
+    let long_lived = root.forge(|params| params.not_after = rcgen::date_time_ymd(2099, 1, 1));
+    assert_eq!(verify_chain(&[&long_lived], &root.pem, ROOT_END).map(|_| ()), Ok(()));
+    let result = verify_chain(&[&long_lived], &root.pem, ROOT_END + 1);
+    assert_eq!(result, Err(IdentityError::RootExpired { secs: 1 }));
 }
 
 // Covers cases C29, C30 in docs/attacks.md.
@@ -363,8 +363,8 @@ fn certificate_must_be_signed_by_a_trusted_root() {
     let other = Root::new();
     let key = new_key();
     let leaf = root.leaf(&plan(Role::Manager), &key.public_key());
-    let both = [other.pem.as_str(), &root.pem].concat();
-    assert_eq!(verify_chain(&[&leaf], &both, NOW), verify_chain(&[&leaf], &root.pem, NOW));
+    let bundle = [other.pem.as_str(), &root.pem].concat();
+    assert_eq!(verify_chain(&[&leaf], &bundle, NOW), verify_chain(&[&leaf], &root.pem, NOW));
     // Another cluster's root is not accepted, even with the same cluster ID.
     assert_eq!(verify_chain(&[&leaf], &other.pem, NOW), Err(IdentityError::UnknownIssuer));
 
@@ -381,12 +381,12 @@ fn certificate_must_be_signed_by_a_trusted_root() {
     assert!(verify_chain(&[&forged], &twins, NOW).is_ok(), "signed by the first root");
 
     // A manager's key cannot act as a CA, even if its certificate is in the chain.
-    let below = Root { pem: fixture::to_pem(&leaf), key };
-    let grandchild = below.sign(&params, &public);
+    let fake_ca = Root { pem: fixture::to_pem(&leaf), key };
+    let grandchild = fake_ca.sign(&params, &public);
     let chain = [grandchild.as_slice(), &leaf];
     assert_eq!(verify_chain(&chain, &root.pem, NOW), Err(IdentityError::UnknownIssuer));
-    let own = params.self_signed(&new_key()).unwrap();
-    assert_eq!(verify_chain(&[own.der()], &root.pem, NOW), Err(IdentityError::UnknownIssuer));
+    let self_signed = params.self_signed(&new_key()).unwrap();
+    assert_eq!(verify_chain(&[self_signed.der()], &root.pem, NOW), Err(IdentityError::UnknownIssuer));
 }
 
 /// Returns a root certificate with the name of `root` and the key of `impostor`.
@@ -394,8 +394,8 @@ fn twin_of(root: &Root, impostor: &Root) -> Vec<u8> {
     let key = impostor.key.public_key();
     let mut params = leaf::params(&plan(Role::Manager), &key, ROOT_END).unwrap();
     let der = fixture::only(&root.pem);
-    let read = Certificate::read(&der).unwrap();
-    let texts = read.parsed.subject().iter_attributes().map(|part| part.as_str().unwrap());
+    let certificate = Certificate::read(&der).unwrap();
+    let texts = certificate.parsed.subject().iter_attributes().map(|part| part.as_str().unwrap());
     let texts: Vec<&str> = texts.collect();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, texts[0]);
@@ -431,12 +431,12 @@ fn roots_must_be_ca_certificates() {
         ("key usage only", |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign)),
     ];
     for (name, change) in changes {
-        let wrong = fixture::to_pem(&root.forge(change));
-        let bundle = [root.pem.as_str(), &wrong].concat();
+        let non_ca = fixture::to_pem(&root.forge(change));
+        let bundle = [root.pem.as_str(), &non_ca].concat();
         assert_eq!(verify_chain(&[&leaf], &bundle, NOW), refused, "{name}");
     }
-    let count = Err(IdentityError::RootCount { count: 4 });
-    assert_eq!(verify_chain(&[&leaf], &root.pem.repeat(4), NOW), count);
+    let too_many = Err(IdentityError::RootCount { count: 4 });
+    assert_eq!(verify_chain(&[&leaf], &root.pem.repeat(4), NOW), too_many);
     assert!(verify_chain(&[&leaf], &root.pem.repeat(3), NOW).is_ok(), "three roots");
     assert_eq!(verify_chain(&[&leaf], "", NOW), Err(IdentityError::RootPem(PemError::Empty)));
 }
@@ -448,29 +448,29 @@ fn cross_certificates_bridge_missed_rotations() {
     let roots: [Root; 3] = [1, 2, 3].map(|generation| Root::of(generation, NOW));
     let [first, second, third] = &roots;
     let leaf = third.leaf(&plan(Role::Manager), &new_key().public_key());
-    let by_second = third.crossed_by(second, NOW);
-    let by_first = second.crossed_by(first, NOW);
+    let third_link = third.crossed_by(second, NOW);
+    let second_link = second.crossed_by(first, NOW);
     let verify_with =
         |chain: &[&[u8]], root: &Root| verify_chain(chain, &root.pem, NOW).map(|_| ());
-    let both: [&[u8]; 3] = [&leaf, &by_second, &by_first];
+    let full_chain: [&[u8]; 3] = [&leaf, &third_link, &second_link];
     for (name, chain, root, expected) in [
         ("its own root", &[leaf.as_slice()][..], third, Ok(())),
-        ("one link", &both[..2], second, Ok(())),
-        ("two links", &both, first, Ok(())),
-        ("in any order", &[&leaf, &by_first, &by_second], first, Ok(())),
-        ("with an extra certificate", &[&leaf, &leaf, &by_second, &by_first], first, Ok(())),
-        ("a link is missing", &both[..2], first, Err(IdentityError::UnknownIssuer)),
-        ("no link", &both[..1], second, Err(IdentityError::UnknownIssuer)),
+        ("one link", &full_chain[..2], second, Ok(())),
+        ("two links", &full_chain, first, Ok(())),
+        ("in any order", &[&leaf, &second_link, &third_link], first, Ok(())),
+        ("with an extra certificate", &[&leaf, &leaf, &third_link, &second_link], first, Ok(())),
+        ("a link is missing", &full_chain[..2], first, Err(IdentityError::UnknownIssuer)),
+        ("no link", &full_chain[..1], second, Err(IdentityError::UnknownIssuer)),
     ] {
         assert_eq!(verify_with(chain, root), expected, "{name}");
     }
     // A cycle of cross-signed roots does not establish trust.
-    let round =
-        [&leaf[..], &by_second, &second.crossed_by(third, NOW), &third.crossed_by(second, NOW)];
-    assert_eq!(verify_with(&round, first), Err(IdentityError::UnknownIssuer));
-    let ended = verify_chain(&both, &first.pem, ROOT_END + 1);
+    let cycle =
+        [&leaf[..], &third_link, &second.crossed_by(third, NOW), &third.crossed_by(second, NOW)];
+    assert_eq!(verify_with(&cycle, first), Err(IdentityError::UnknownIssuer));
+    let result = verify_chain(&full_chain, &first.pem, ROOT_END + 1);
     assert_eq!(
-        ended,
+        result,
         Err(IdentityError::UnknownIssuer),
         "expired cross certificates should be ignored"
     );
@@ -484,28 +484,28 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     let leaf = new.leaf(&plan(Role::Manager), &new_key().public_key());
     let link = new.crossed_by(&old, NOW);
     verify_chain(&[&leaf, &link], &old.pem, NOW).unwrap();
-    let refused =
+    let error_for =
         |chain: &[&[u8]], roots: &str| verify_chain(chain, roots, NOW).map(|_| ()).unwrap_err();
     // Naming the intermediate as the issuer is not enough without its signature.
     let forged = Root { pem: new.pem.clone(), key: new_key() }.forge(|_| {});
-    assert_eq!(refused(&[&forged, &link], &old.pem), IdentityError::UnknownIssuer);
+    assert_eq!(error_for(&[&forged, &link], &old.pem), IdentityError::UnknownIssuer);
     // Once the rotation window closes and the old root is removed, its certificates are rejected.
-    let late = old.leaf(&plan(Role::Manager), &new_key().public_key());
+    let old_leaf = old.leaf(&plan(Role::Manager), &new_key().public_key());
     assert_eq!(
-        refused(&[&late, &old.crossed_by(&Root::of(3, NOW), NOW)], &new.pem),
+        error_for(&[&old_leaf, &old.crossed_by(&Root::of(3, NOW), NOW)], &new.pem),
         IdentityError::UnknownIssuer
     );
     // This root has the new root's name but a different key.
     let twin = Root { pem: new.forged_twin(), key: new_key() };
-    assert_eq!(refused(&[&leaf], &twin.pem), IdentityError::Signature);
+    assert_eq!(error_for(&[&leaf], &twin.pem), IdentityError::Signature);
     let public = new.key.public_key();
-    let under = |change: Change| {
+    let cross_with = |change: Change| {
         let der = fixture::only(&new.pem);
         let mut params = cross::params_like(&Certificate::read(&der).unwrap()).unwrap();
         change(&mut params);
         old.sign(&params, &public)
     };
-    verify_chain(&[&leaf, &under(|_| {})], &old.pem, NOW).unwrap();
+    verify_chain(&[&leaf, &cross_with(|_| {})], &old.pem, NOW).unwrap();
     let changes: [(&str, Change); 3] = [
         ("not a CA", |params| params.is_ca = IsCa::ExplicitNoCa),
         ("no key usage", |params| params.key_usages.clear()),
@@ -513,7 +513,7 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     ];
     for (name, change) in changes {
         assert_eq!(
-            refused(&[&leaf, &under(change)], &old.pem),
+            error_for(&[&leaf, &cross_with(change)], &old.pem),
             IdentityError::UnknownIssuer,
             "{name}"
         );
@@ -521,7 +521,7 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     let anchor = [fixture::to_pem(&leaf), old.pem.clone()].concat();
     let no_authority = IdentityError::Root(CertificateError::NotCa);
     assert_eq!(
-        refused(&[&leaf, &link], &anchor),
+        error_for(&[&leaf, &link], &anchor),
         no_authority,
         "a leaf must not be a trust anchor"
     );
@@ -532,8 +532,8 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
 fn chain_length_and_certificate_size_are_limited() {
     let root = Root::new();
     let leaf = root.leaf(&plan(Role::Worker), &new_key().public_key());
-    for (count, is_fine) in [(0, false), (1, true), (4, true), (5, false), (200, false)] {
-        let expected = if is_fine { Ok(()) } else { Err(IdentityError::Chain { count }) };
+    for (count, is_valid) in [(0, false), (1, true), (4, true), (5, false), (200, false)] {
+        let expected = if is_valid { Ok(()) } else { Err(IdentityError::Chain { count }) };
         let chain = vec![leaf.as_slice(); count];
         assert_eq!(verify_chain(&chain, &root.pem, NOW).map(|_| ()), expected, "{count}");
     }
@@ -544,21 +544,21 @@ fn chain_length_and_certificate_size_are_limited() {
         assert_eq!(Claim::of(&leaf[..length]), malformed, "{length} bytes");
     }
     let bytes = CERTIFICATE_BYTES_MAX + 1;
-    let large = Err(IdentityError::Certificate(CertificateError::TooLarge { bytes }));
-    assert_eq!(Claim::of(&vec![0x30; bytes]), large);
+    let too_large = Err(IdentityError::Certificate(CertificateError::TooLarge { bytes }));
+    assert_eq!(Claim::of(&vec![0x30; bytes]), too_large);
 }
 
 #[test]
 fn changing_any_byte_invalidates_the_certificate() {
     let root = Root::new();
     let leaf = root.leaf(&plan(Role::Manager), &new_key().public_key());
-    for place in 0..leaf.len() {
+    for index in 0..leaf.len() {
         for bit in [1, 0x80] {
             let mut changed = leaf.clone();
-            changed[place] ^= bit;
+            changed[index] ^= bit;
             assert!(
                 verify_chain(&[&changed], &root.pem, NOW).is_err(),
-                "byte {place}, bit {bit:02x}"
+                "byte {index}, bit {bit:02x}"
             );
         }
     }

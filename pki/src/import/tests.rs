@@ -38,8 +38,8 @@ fn generate_root(change: Change) -> (String, String) {
 }
 
 fn refused(certificate_pem: &str, key_pem: Option<&str>, current: &Root, now_secs: u64) -> String {
-    let wanted = Import { certificate_pem, key_pem, current_pem: &current.pem, now_secs };
-    match import(&wanted, &SystemRandom::new()) {
+    let request = Import { certificate_pem, key_pem, current_pem: &current.pem, now_secs };
+    match import(&request, &SystemRandom::new()) {
         Ok(_) => String::new(),
         Err(error) => error.to_string(),
     }
@@ -49,18 +49,18 @@ fn refused(certificate_pem: &str, key_pem: Option<&str>, current: &Root, now_sec
 fn valid_root_is_accepted_with_or_without_key() {
     let (root, key) = generate_root(|_| {});
     let current = Root::new();
-    let taken = |key_pem| {
+    let import_with = |key_pem| {
         let certificate_pem = root.as_str();
         let current_pem = current.pem.as_str();
-        let wanted = Import { certificate_pem, key_pem, current_pem, now_secs: NOW };
-        import(&wanted, &SystemRandom::new()).unwrap()
+        let request = Import { certificate_pem, key_pem, current_pem, now_secs: NOW };
+        import(&request, &SystemRandom::new()).unwrap()
     };
-    assert!(taken(None).is_none());
-    let document = taken(Some(&key)).expect("a key was supplied");
+    assert!(import_with(None).is_none());
+    let document = import_with(Some(&key)).expect("a key was supplied");
     let random = SystemRandom::new();
-    let signing = SigningKey::parse(document.expose(), &random).unwrap();
+    let signing_key = SigningKey::parse(document.expose(), &random).unwrap();
     let der = only(&root).unwrap();
-    assert_eq!(Certificate::read(&der).unwrap().key, signing.authority_key());
+    assert_eq!(Certificate::read(&der).unwrap().key, signing_key.authority_key());
 }
 
 // Covers case C62 in docs/attacks.md.
@@ -95,34 +95,34 @@ fn each_root_defect_has_a_specific_error() {
         }),
     ];
     for (text, change) in rows {
-        let said = refused(&generate_root(change).0, None, &current, NOW);
-        assert!(said.contains(text), "{text}: {said:?}");
+        let message = refused(&generate_root(change).0, None, &current, NOW);
+        assert!(message.contains(text), "{text}: {message:?}");
     }
     let (root, key) = generate_root(|_| {});
-    let twice = [root.as_str(), &root].concat();
-    let other = generate_root(|_| {}).1;
+    let two_roots = [root.as_str(), &root].concat();
+    let other_key = generate_root(|_| {}).1;
     let sec1 = key.replace("PRIVATE", "EC PRIVATE");
-    let own = Root::of(2, NOW);
-    let twin = own.forged_twin();
+    let existing = Root::of(2, NOW);
+    let twin = existing.forged_twin();
     for (text, certificate, key, current, now_secs) in [
         ("not valid PEM", "", None, &current, NOW),
-        ("multiple certificates", twice.as_str(), None, &current, NOW),
+        ("multiple certificates", two_roots.as_str(), None, &current, NOW),
         ("expired 1 s ago", &root, None, &current, ROOT_END + 1),
         ("not valid for another 1 s", &root, None, &current, NOW - HOUR - 1),
         ("expires too soon", &root, None, &current, ROOT_END - 364 * DAY),
         ("must be a single unencrypted PKCS #8 key", &root, Some(sec1.as_str()), &current, NOW),
         ("must be a single unencrypted PKCS #8 key", &root, Some("no key"), &current, NOW),
-        ("certificate key mismatch", &root, Some(&other), &current, NOW),
-        ("identical key", &own.pem, None, &own, NOW),
-        ("same subject as the current root CA", &twin, None, &own, NOW),
+        ("certificate key mismatch", &root, Some(&other_key), &current, NOW),
+        ("identical key", &existing.pem, None, &existing, NOW),
+        ("same subject as the current root CA", &twin, None, &existing, NOW),
     ] {
-        let said = refused(certificate, key, current, now_secs);
-        assert!(said.contains(text), "{text}: {said:?}");
+        let message = refused(certificate, key, current, now_secs);
+        assert!(message.contains(text), "{text}: {message:?}");
     }
-    let others_key = new_key();
-    let under = current.sign(&params(), &others_key);
-    let said = refused(&crate::tests::fixture::to_pem(&under), None, &Root::new(), NOW);
-    assert_eq!(said, "the desired CA certificate is not self-signed");
+    let other_key = new_key();
+    let intermediate = current.sign(&params(), &other_key);
+    let message = refused(&crate::tests::fixture::to_pem(&intermediate), None, &Root::new(), NOW);
+    assert_eq!(message, "the desired CA certificate is not self-signed");
 }
 
 #[test]
@@ -151,8 +151,8 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
     for (pem, key_pem) in OTHERS {
         let certificate_pem = pem;
         let current_pem = current.pem.as_str();
-        let wanted = Import { certificate_pem, key_pem: Some(key_pem), current_pem, now_secs: NOW };
-        let document = import(&wanted, &random).unwrap().expect("a key was supplied");
+        let request = Import { certificate_pem, key_pem: Some(key_pem), current_pem, now_secs: NOW };
+        let document = import(&request, &random).unwrap().expect("a key was supplied");
         let key = SigningKey::parse(document.expose(), &random).unwrap();
         let node = new_key().public_key();
         let leaf = leaf::issue_leaf(&plan(Role::Worker), &node, pem, &key).unwrap();
@@ -167,11 +167,11 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
             let plan = CrossPlan { subject_pem, issuer_pem, now_secs: NOW, serial };
             only(&cross_sign(&plan, key).unwrap()).unwrap()
         };
-        let forth = link(pem, current_pem, &current.key);
-        verify_chain(&[&leaf, &forth], current_pem, NOW).unwrap();
+        let forward_link = link(pem, current_pem, &current.key);
+        verify_chain(&[&leaf, &forward_link], current_pem, NOW).unwrap();
         let old_leaf = current.leaf(&plan(Role::Worker), &node);
-        let back = link(current_pem, pem, &key);
-        verify_chain(&[&old_leaf, &back], pem, NOW).unwrap();
+        let backward_link = link(current_pem, pem, &key);
+        verify_chain(&[&old_leaf, &backward_link], pem, NOW).unwrap();
         issue_crl(&CrlPlan { now_secs: NOW, number: 1, revoked: &[] }, pem, &key).unwrap();
     }
 }
@@ -181,11 +181,11 @@ fn changing_any_byte_invalidates_p384_and_rsa_roots() {
     let current = Root::new();
     for (pem, _) in OTHERS {
         let der = only(pem).unwrap();
-        for at in 0..der.len() {
+        for index in 0..der.len() {
             let mut changed = der.clone();
-            changed[at] ^= 1;
+            changed[index] ^= 1;
             let pem = crate::tests::fixture::to_pem(&changed);
-            assert_ne!(refused(&pem, None, &current, NOW), "", "byte {at}");
+            assert_ne!(refused(&pem, None, &current, NOW), "", "byte {index}");
         }
     }
 }
@@ -206,8 +206,8 @@ fn unsupported_root_formats_have_specific_errors() {
             include_str!("../../vectors/root-repeated-name.pem"),
         ),
     ] {
-        let said = refused(pem, None, &current, NOW);
-        assert!(said.contains(text), "{text}: {said:?}");
+        let message = refused(pem, None, &current, NOW);
+        assert!(message.contains(text), "{text}: {message:?}");
     }
 }
 
@@ -216,10 +216,10 @@ fn changing_any_byte_invalidates_the_root() {
     let current = Root::new();
     let (root, _) = generate_root(|_| {});
     let der = only(&root).unwrap();
-    for at in 0..der.len() {
+    for index in 0..der.len() {
         let mut changed = der.clone();
-        changed[at] ^= 1;
+        changed[index] ^= 1;
         let pem = crate::tests::fixture::to_pem(&changed);
-        assert_ne!(refused(&pem, None, &current, NOW), "", "byte {at}");
+        assert_ne!(refused(&pem, None, &current, NOW), "", "byte {index}");
     }
 }

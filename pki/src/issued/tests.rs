@@ -21,16 +21,16 @@ fn facts(number: u8) -> CertificateSummary {
 fn chain(count: u8) -> Vec<Record> {
     let mut records: Vec<Record> = Vec::new();
     for number in 0..count {
-        let (before, digest) =
+        let (last_number, digest) =
             records.last().map_or((0, CHAIN_START), |last| (last.number, last.chain));
-        records.push(Record::after(before, digest, NOW, facts(number)));
+        records.push(Record::after(last_number, digest, NOW, facts(number)));
     }
     records
 }
 
-fn verified(records: &[Record], whole: &[Record]) -> Result<Option<u64>, ChainError> {
-    let head = whole.last().map_or(CHAIN_START, |last| last.chain);
-    verify(records, u64::try_from(whole.len()).unwrap(), head)
+fn verified(records: &[Record], full_chain: &[Record]) -> Result<Option<u64>, ChainError> {
+    let head = full_chain.last().map_or(CHAIN_START, |last| last.chain);
+    verify(records, u64::try_from(full_chain.len()).unwrap(), head)
 }
 
 #[test]
@@ -39,25 +39,25 @@ fn summary_holds_the_identifying_fields() {
     let key = new_key().public_key();
     for role in [Role::Worker, Role::Manager] {
         let der = root.leaf(&plan(role), &key);
-        let facts = CertificateSummary::of(&to_pem(&der));
-        assert_eq!(facts.subject, Subject::Node { id: NODE.to_owned(), role });
+        let summary = CertificateSummary::of(&to_pem(&der));
+        assert_eq!(summary.subject, Subject::Node { id: NODE.to_owned(), role });
         assert_eq!(
-            (facts.certificate, facts.key),
+            (summary.certificate, summary.key),
             (Digest::of(&der), Digest(*key.digest().bytes()))
         );
-        assert_eq!((facts.not_before_secs, facts.not_after_secs), (NOW - HOUR, NOW + DAY));
-        assert!(!facts.serial.is_empty() && facts.serial[0] != 0, "{:?}", facts.serial);
+        assert_eq!((summary.not_before_secs, summary.not_after_secs), (NOW - HOUR, NOW + DAY));
+        assert!(!summary.serial.is_empty() && summary.serial[0] != 0, "{:?}", summary.serial);
     }
     assert_eq!(CertificateSummary::of(&root.pem).subject, Subject::Authority);
-    let odd = root.forge(|params| params.extended_key_usages.clear());
-    let facts = CertificateSummary::of(&to_pem(&odd));
-    assert_eq!((facts.subject, facts.certificate), (Subject::Unread, Digest::of(&odd)));
+    let no_eku = root.forge(|params| params.extended_key_usages.clear());
+    let summary = CertificateSummary::of(&to_pem(&no_eku));
+    assert_eq!((summary.subject, summary.certificate), (Subject::Unread, Digest::of(&no_eku)));
     for text in
         ["", "not a certificate", "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"]
     {
-        let facts = CertificateSummary::of(text);
+        let summary = CertificateSummary::of(text);
         assert_eq!(
-            (facts.subject, facts.certificate),
+            (summary.subject, summary.certificate),
             (Subject::Unread, Digest::of(text.as_bytes()))
         );
     }
@@ -79,8 +79,8 @@ fn record_encoding_is_stable_and_canonical() {
         );
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Some(record.clone()));
-        for cut in 0..bytes.len() {
-            assert_eq!(Record::decode(&bytes[..cut]), None, "truncated at {cut}");
+        for len in 0..bytes.len() {
+            assert_eq!(Record::decode(&bytes[..len]), None, "truncated at {len}");
         }
         assert_eq!(Record::decode(&[&bytes[..], &[0]].concat()), None);
     }
@@ -88,18 +88,18 @@ fn record_encoding_is_stable_and_canonical() {
     let bytes = record.encode();
     for kind in [0, 1] {
         // The kind follows the version, number and time. Neither of these kinds may have an ID.
-        let mut named = bytes.clone();
-        named[17] = kind;
-        assert_eq!(Record::decode(&named), None, "{kind}");
+        let mut modified = bytes.clone();
+        modified[17] = kind;
+        assert_eq!(Record::decode(&modified), None, "{kind}");
     }
-    for (serial, reads) in [(vec![1; 20], true), (vec![1; 21], false), (vec![0, 1], false)] {
+    for (serial, is_valid) in [(vec![1; 20], true), (vec![1; 21], false), (vec![0, 1], false)] {
         let bytes =
             Record::after(6, CHAIN_START, NOW, CertificateSummary { serial, ..facts(7) }).encode();
-        assert_eq!(Record::decode(&bytes).is_some(), reads, "{bytes:?}");
+        assert_eq!(Record::decode(&bytes).is_some(), is_valid, "{bytes:?}");
     }
     let digest = HEXLOWER.encode(&Digest::of(&bytes).0);
-    let written = (bytes.len(), digest);
-    assert_eq!(written, (GOLDEN.0, GOLDEN.1.to_owned()));
+    let actual = (bytes.len(), digest);
+    assert_eq!(actual, (GOLDEN.0, GOLDEN.1.to_owned()));
 }
 
 /// The expected length and digest of one encoded record.
@@ -109,10 +109,10 @@ const GOLDEN: (usize, &str) =
 // Covers case C78 in docs/attacks.md.
 #[test]
 fn chain_verifies_from_any_starting_record() {
-    let whole = chain(5);
-    assert_eq!(verified(&whole, &whole), Ok(Some(1)));
+    let full_chain = chain(5);
+    assert_eq!(verified(&full_chain, &full_chain), Ok(Some(1)));
     for from in 1..5 {
-        assert_eq!(verified(&whole[from..], &whole), Ok(Some(whole[from].number)));
+        assert_eq!(verified(&full_chain[from..], &full_chain), Ok(Some(full_chain[from].number)));
     }
     assert_eq!(verified(&[], &[]), Ok(None));
 }
@@ -120,38 +120,38 @@ fn chain_verifies_from_any_starting_record() {
 // Covers case C78 in docs/attacks.md.
 #[test]
 fn missing_changed_and_extra_records_are_detected() {
-    let whole = chain(5);
-    for gone in 1..5 {
-        let mut cut = whole.clone();
-        cut.remove(gone);
-        let missing = ChainError::Missing { number: whole[gone].number };
-        assert_eq!(verified(&cut, &whole), Err(missing), "{gone}");
+    let full_chain = chain(5);
+    for removed_index in 1..5 {
+        let mut incomplete = full_chain.clone();
+        incomplete.remove(removed_index);
+        let missing = ChainError::Missing { number: full_chain[removed_index].number };
+        assert_eq!(verified(&incomplete, &full_chain), Err(missing), "{removed_index}");
     }
-    assert_eq!(verified(&[], &whole), Err(ChainError::Missing { number: 1 }));
-    for at in 0..5 {
-        let mut changed = whole.clone();
-        changed[at].facts.not_after_secs += 1;
-        let number = whole[at].number;
-        assert_eq!(verified(&changed, &whole), Err(ChainError::Changed { number }), "{at}");
+    assert_eq!(verified(&[], &full_chain), Err(ChainError::Missing { number: 1 }));
+    for index in 0..5 {
+        let mut changed = full_chain.clone();
+        changed[index].facts.not_after_secs += 1;
+        let number = full_chain[index].number;
+        assert_eq!(verified(&changed, &full_chain), Err(ChainError::Changed { number }), "{index}");
         // Recomputing the rest of the chain produces a different head.
-        for later in at..5 {
-            let before = later.checked_sub(1).map_or(CHAIN_START, |before| changed[before].chain);
-            changed[later].chain = changed[later].chained(before);
+        for i in index..5 {
+            let before = i.checked_sub(1).map_or(CHAIN_START, |before| changed[before].chain);
+            changed[i].chain = changed[i].chained(before);
         }
-        assert_eq!(verified(&changed, &whole), Err(ChainError::Head), "{at}");
+        assert_eq!(verified(&changed, &full_chain), Err(ChainError::Head), "{index}");
     }
-    let mut longer = whole.clone();
-    longer.push(Record::after(5, whole[4].chain, NOW, facts(9)));
-    assert_eq!(verified(&longer, &whole), Err(ChainError::Head));
+    let mut longer = full_chain.clone();
+    longer.push(Record::after(5, full_chain[4].chain, NOW, facts(9)));
+    assert_eq!(verified(&longer, &full_chain), Err(ChainError::Head));
 }
 
 proptest! {
     #[test]
-    fn decoded_records_reencode_identically(at in 0_usize..190, flip in any::<u8>()) {
+    fn decoded_records_reencode_identically(position in 0_usize..190, flip in any::<u8>()) {
         // Random bytes would almost never decode.
         let mut bytes = chain(3)[1].encode();
-        let at = at % bytes.len();
-        bytes[at] ^= flip;
+        let position = position % bytes.len();
+        bytes[position] ^= flip;
         if let Some(record) = Record::decode(&bytes) {
             prop_assert_eq!(record.encode(), bytes);
         }
@@ -159,14 +159,14 @@ proptest! {
 
     // Covers case C78 in docs/attacks.md.
     #[test]
-    fn changing_any_byte_of_a_record_is_detected(at in 0_usize..190, flip in 1_u8..) {
-        let whole = chain(3);
-        let mut bytes = whole[1].encode();
-        let at = at % bytes.len();
-        bytes[at] ^= flip;
+    fn changing_any_byte_of_a_record_is_detected(position in 0_usize..190, flip in 1_u8..) {
+        let full_chain = chain(3);
+        let mut bytes = full_chain[1].encode();
+        let position = position % bytes.len();
+        bytes[position] ^= flip;
         if let Some(changed) = Record::decode(&bytes) {
-            let records = [whole[0].clone(), changed, whole[2].clone()];
-            prop_assert!(verified(&records, &whole).is_err());
+            let records = [full_chain[0].clone(), changed, full_chain[2].clone()];
+            prop_assert!(verified(&records, &full_chain).is_err());
         }
     }
 }

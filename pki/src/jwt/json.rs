@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 /// Parses an object, rejecting duplicate keys at any depth.
 pub(crate) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
     let value: Value = serde_json::from_slice(bytes).ok()?;
-    let is_whole = members_written(bytes) == members_read(&value);
-    if let (Value::Object(object), true) = (value, is_whole) { Some(object) } else { None }
+    let has_unique_keys = members_written(bytes) == members_read(&value);
+    if let (Value::Object(object), true) = (value, has_unique_keys) { Some(object) } else { None }
 }
 
 /// Counts the object members in valid JSON text, where each colon outside a string marks exactly
@@ -26,8 +26,8 @@ fn members_written(json: &[u8]) -> usize {
 /// Counts the object members in a parsed value. The parser's depth limit bounds the recursion.
 fn members_read(value: &Value) -> usize {
     match value {
-        Value::Object(all) => all.values().map(members_read).fold(all.len(), usize::saturating_add),
-        Value::Array(all) => all.iter().map(members_read).sum(),
+        Value::Object(members) => members.values().map(members_read).fold(members.len(), usize::saturating_add),
+        Value::Array(elements) => elements.iter().map(members_read).sum(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     }
 }
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn duplicate_keys_are_rejected_even_when_escaped() {
-        for (text, is_taken) in [
+        for (text, is_accepted) in [
             (r#"{"a":"b:\":\\","c":[{"a":1},{"a":{}}]}"#, true),
             (r#"{"a":1,"a":1}"#, false),
             (r#"{"a":1,"\u0061":2}"#, false),
@@ -46,7 +46,7 @@ mod tests {
             ("[]", false),
             ("{} {}", false),
         ] {
-            assert_eq!(object(text.as_bytes()).is_some(), is_taken, "{text}");
+            assert_eq!(object(text.as_bytes()).is_some(), is_accepted, "{text}");
         }
     }
 }

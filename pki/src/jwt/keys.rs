@@ -58,14 +58,14 @@ impl KeySet {
     /// Parses a JWKS, ignoring keys for other uses or algorithms.
     pub fn parse(bytes: &[u8]) -> Result<Self, KeySetError> {
         let document = json::object(bytes).ok_or(KeySetError::Malformed)?;
-        let all = document.get("keys").and_then(Value::as_array).ok_or(KeySetError::Malformed)?;
-        if all.len() > KEYS_MAX {
+        let jwks = document.get("keys").and_then(Value::as_array).ok_or(KeySetError::Malformed)?;
+        if jwks.len() > KEYS_MAX {
             return Err(KeySetError::TooMany);
         }
-        if all.iter().any(|key| key.get("d").is_some()) {
+        if jwks.iter().any(|key| key.get("d").is_some()) {
             return Err(KeySetError::Private);
         }
-        let usable: Vec<_> = all.iter().filter_map(key_from).collect();
+        let usable: Vec<_> = jwks.iter().filter_map(key_from).collect();
         if usable.is_empty() { Err(KeySetError::Empty) } else { Ok(Self(usable)) }
     }
 
@@ -94,10 +94,10 @@ impl KeySet {
         signed: &[u8],
         signature: &[u8],
     ) -> Result<(), JwtError> {
-        let is_named = |own: Option<&str>| if id.is_some() { own == id } else { self.count() == 1 };
-        let mut named = self.0.iter().filter(|(own, _)| is_named(own.as_deref()));
-        let found = named.find(|(_, key)| key.algorithm() == algorithm);
-        let verified = match &found.ok_or(JwtError::UnknownKey)?.1 {
+        let matches_id = |key_id: Option<&str>| if id.is_some() { key_id == id } else { self.count() == 1 };
+        let mut candidates = self.0.iter().filter(|(key_id, _)| matches_id(key_id.as_deref()));
+        let matching_key = candidates.find(|(_, key)| key.algorithm() == algorithm);
+        let verified = match &matching_key.ok_or(JwtError::UnknownKey)?.1 {
             Key::Rsa { n, e } => RsaPublicKeyComponents { n, e }.verify(
                 &RSA_PKCS1_2048_8192_SHA256,
                 signed,
@@ -128,8 +128,8 @@ fn key_from(jwk: &Value) -> Option<(Option<String>, Key)> {
         Jwk::P256 { x, y } => Key::P256 { x, y },
         Jwk::Rsa { .. } | Jwk::P384 { .. } | Jwk::Ed25519 { .. } => return None,
     };
-    let is_usable = text("use").is_none_or(|said| said == "sig")
-        && text("alg").is_none_or(|said| Algorithm::parse(said) == Some(key.algorithm()))
+    let is_usable = text("use").is_none_or(|usage| usage == "sig")
+        && text("alg").is_none_or(|alg| Algorithm::parse(alg) == Some(key.algorithm()))
         && text("kid").is_none_or(|id| id.len() <= KEY_ID_BYTES_MAX);
     is_usable.then(|| (text("kid").map(str::to_owned), key))
 }

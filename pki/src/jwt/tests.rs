@@ -54,9 +54,9 @@ impl Signer {
 
     /// Signs a valid token with the given header and claim overrides.
     fn sign(&self, header: Value, claims: Value) -> String {
-        let good = json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
+        let defaults = json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
         let header = changed(json!({"alg": "ES256", "kid": "ec", "typ": "JWT"}), header);
-        self.sign_text(&header.to_string(), &changed(good, claims).to_string())
+        self.sign_text(&header.to_string(), &changed(defaults, claims).to_string())
     }
 
     fn keys(&self) -> KeySet {
@@ -76,8 +76,8 @@ fn rsa_jwk() -> Value {
     json!({"kid": "rsa", "kty": "RSA", "use": "sig", "alg": "RS256", "n": MODULUS, "e": "AQAB"})
 }
 
-fn keys(all: &[Value]) -> Result<KeySet, KeySetError> {
-    KeySet::parse(json!({"keys": all}).to_string().as_bytes())
+fn keys(jwks: &[Value]) -> Result<KeySet, KeySetError> {
+    KeySet::parse(json!({"keys": jwks}).to_string().as_bytes())
 }
 
 fn verified(token: &str, keys: &KeySet) -> Result<(), JwtError> {
@@ -91,10 +91,10 @@ fn rs256_and_es256_tokens_verify_unless_modified() {
     assert_eq!(keys, signer.keys());
     for token in [BY_OPENSSL.to_owned(), signer.sign(json!({}), json!({}))] {
         assert_eq!(verified(&token, &keys), Ok(()));
-        for at in 0..token.len() {
-            let mut wrong = token.clone().into_bytes();
-            wrong[at] = if wrong[at] == b'A' { b'B' } else { b'A' };
-            assert!(verified(str::from_utf8(&wrong).unwrap(), &keys).is_err(), "{at}");
+        for position in 0..token.len() {
+            let mut tampered = token.clone().into_bytes();
+            tampered[position] = if tampered[position] == b'A' { b'B' } else { b'A' };
+            assert!(verified(str::from_utf8(&tampered).unwrap(), &keys).is_err(), "{position}");
         }
     }
 }
@@ -102,15 +102,15 @@ fn rs256_and_es256_tokens_verify_unless_modified() {
 #[test]
 fn malformed_tokens_are_rejected() {
     let signer = Signer::new();
-    let good = signer.sign(json!({}), json!({}));
+    let valid = signer.sign(json!({}), json!({}));
     let header = r#"{"alg":"ES256","kid":"ec"}"#;
     let claims = r#"{"iss":"https://ci","aud":"coffer:c","exp":1800000300}"#;
     assert_eq!(verified(&signer.sign_text(header, claims), &signer.keys()), Ok(()));
     for (case, token) in [
-        ("two parts", good.rsplit_once('.').unwrap().0.to_owned()),
-        ("four parts", format!("{good}.")),
-        ("padding", format!("{good}==")),
-        ("a newline", format!("{good}\n")),
+        ("two parts", valid.rsplit_once('.').unwrap().0.to_owned()),
+        ("four parts", format!("{valid}.")),
+        ("padding", format!("{valid}==")),
+        ("a newline", format!("{valid}\n")),
         ("standard base64", BY_OPENSSL.replace('-', "+").replace('_', "/")),
         ("duplicate header", signer.sign_text(&header.replace('{', r#"{"alg":"none","#), claims)),
         ("duplicate claim", signer.sign_text(header, &claims.replace('{', r#"{"aud":"other","#))),
@@ -118,8 +118,8 @@ fn malformed_tokens_are_rejected() {
     ] {
         assert_eq!(verified(&token, &signer.keys()), Err(JwtError::Malformed), "{case}");
     }
-    let long = signer.sign(json!({}), json!({"a": "a".repeat(JWT_BYTES_MAX * 3 / 4)}));
-    assert_eq!(verified(&long, &signer.keys()), Err(JwtError::TooLarge));
+    let oversized = signer.sign(json!({}), json!({"a": "a".repeat(JWT_BYTES_MAX * 3 / 4)}));
+    assert_eq!(verified(&oversized, &signer.keys()), Err(JwtError::TooLarge));
 }
 
 #[test]
@@ -146,9 +146,9 @@ fn each_header_check_is_enforced() {
             "{header}"
         );
     }
-    let unnamed = signer.sign(json!({"kid": null}), json!({}));
+    let without_kid = signer.sign(json!({"kid": null}), json!({}));
     assert_eq!(
-        verified(&unnamed, &keys(&[signer.jwk()]).unwrap()),
+        verified(&without_kid, &keys(&[signer.jwk()]).unwrap()),
         Ok(()),
         "the key ID should be optional with a single key"
     );
@@ -158,8 +158,8 @@ fn each_header_check_is_enforced() {
 fn embedded_keys_and_algorithm_confusion_are_rejected() {
     let signer = Signer::new();
     let forger = Signer::new();
-    let brought = forger.sign(json!({"jwk": forger.jwk(), "jku": "https://forger"}), json!({}));
-    assert_eq!(verified(&brought, &signer.keys()), Err(JwtError::Signature));
+    let forged = forger.sign(json!({"jwk": forger.jwk(), "jku": "https://forger"}), json!({}));
+    assert_eq!(verified(&forged, &signer.keys()), Err(JwtError::Signature));
     let token = forger.sign(json!({"alg": "HS256", "kid": "rsa"}), json!({}));
     let signed = token.rsplit_once('.').unwrap().0;
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, MODULUS.as_bytes()), signed.as_bytes());
@@ -170,17 +170,17 @@ fn embedded_keys_and_algorithm_confusion_are_rejected() {
 #[test]
 fn each_claim_check_is_enforced() {
     let signer = Signer::new();
-    let own = || "coffer:c".to_owned();
+    let audience = || "coffer:c".to_owned();
     for (claims, expected) in [
         (json!({"iss": "https://ci/"}), Err(JwtError::Issuer)),
         (json!({"iss": "https://CI"}), Err(JwtError::Issuer)),
         (json!({"iss": null}), Err(JwtError::Issuer)),
         (json!({"aud": ["coffer:c"]}), Ok(())),
-        (json!({"aud": "coffer:cc"}), Err(JwtError::Audience(own()))),
-        (json!({"aud": []}), Err(JwtError::Audience(own()))),
-        (json!({"aud": null}), Err(JwtError::Audience(own()))),
-        (json!({"aud": ["other", "coffer:c"]}), Err(JwtError::Party(own()))),
-        (json!({"aud": ["other", "coffer:c"], "azp": "other"}), Err(JwtError::Party(own()))),
+        (json!({"aud": "coffer:cc"}), Err(JwtError::Audience(audience()))),
+        (json!({"aud": []}), Err(JwtError::Audience(audience()))),
+        (json!({"aud": null}), Err(JwtError::Audience(audience()))),
+        (json!({"aud": ["other", "coffer:c"]}), Err(JwtError::Party(audience()))),
+        (json!({"aud": ["other", "coffer:c"], "azp": "other"}), Err(JwtError::Party(audience()))),
         (json!({"aud": ["other", "coffer:c"], "azp": "coffer:c"}), Ok(())),
         (json!({"exp": null}), Err(JwtError::Times)),
         (json!({"exp": (NOW + 300).to_string()}), Err(JwtError::Times)),
@@ -205,21 +205,21 @@ fn each_claim_check_is_enforced() {
 #[test]
 fn id_token_nonce_must_match_the_session_key() {
     let signer = Signer::new();
-    let [own, other] = [1, 2].map(|n| KeyDigest::from_bytes([n; 32]));
-    for (said, expected) in
-        [(Some(&own), Ok(())), (Some(&other), Err(JwtError::Nonce)), (None, Err(JwtError::Nonce))]
+    let [session_key, other_key] = [1, 2].map(|n| KeyDigest::from_bytes([n; 32]));
+    for (nonce_key, expected) in
+        [(Some(&session_key), Ok(())), (Some(&other_key), Err(JwtError::Nonce)), (None, Err(JwtError::Nonce))]
     {
-        let token = signer.sign(json!({}), json!({"nonce": said.map(nonce)}));
+        let token = signer.sign(json!({}), json!({"nonce": nonce_key.map(nonce)}));
         let jwt = Jwt::parse(&token).unwrap();
-        let for_own = ExpectedClaims { nonce: Some(&own), ..EXPECTED };
-        assert_eq!(jwt.verify(&signer.keys(), for_own, NOW).map(drop), expected);
+        let expected_claims = ExpectedClaims { nonce: Some(&session_key), ..EXPECTED };
+        assert_eq!(jwt.verify(&signer.keys(), expected_claims, NOW).map(drop), expected);
     }
 }
 
 #[test]
 fn scalar_claims_resolve_by_name_or_json_pointer() {
-    let all = json!({"a": "x", "n": 7, "b": true, "l": ["x", 1], "k/8": {"s": {"uid": "u"}}});
-    let claims = Claims(all.as_object().unwrap());
+    let payload = json!({"a": "x", "n": 7, "b": true, "l": ["x", 1], "k/8": {"s": {"uid": "u"}}});
+    let claims = Claims(payload.as_object().unwrap());
     let texts =
         ["a", "n", "b", "/k~18/s/uid", "l", "k/8", "/k~18/t", "/"].map(|name| claims.text(name));
     let expected = [Some("x"), Some("7"), Some("true"), Some("u"), None, None, None, None];
@@ -229,9 +229,9 @@ fn scalar_claims_resolve_by_name_or_json_pointer() {
 
 #[test]
 fn unusable_keys_are_ignored_and_private_keys_rejected() {
-    let short = encode_url(&[0xff; 128]);
+    let short_modulus = encode_url(&[0xff; 128]);
     for change in
-        [json!({"use": "enc"}), json!({"alg": "PS256"}), json!({"n": short}), json!({"kty": "oct"})]
+        [json!({"use": "enc"}), json!({"alg": "PS256"}), json!({"n": short_modulus}), json!({"kty": "oct"})]
     {
         let unusable = changed(rsa_jwk(), change);
         assert_eq!(keys(std::slice::from_ref(&unusable)), Err(KeySetError::Empty), "{unusable}");

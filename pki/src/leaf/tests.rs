@@ -50,7 +50,7 @@ fn node_certificate_encoding_is_stable() {
 fn certificate_has_expected_names_and_issuer() {
     let root = Root::new();
     let root_der = fixture::only(&root.pem);
-    let root_read = Certificate::read_authority(&root_der).unwrap();
+    let root_cert = Certificate::read_authority(&root_der).unwrap();
     for (role, names, subject) in [
         (Role::Worker, vec!["swarm-worker", NODE], "swarm-worker"),
         (Role::Manager, vec!["swarm-manager", NODE, "swarm-ca"], "swarm-manager"),
@@ -60,20 +60,20 @@ fn certificate_has_expected_names_and_issuer() {
         let issuer = leaf.parsed.issuer().as_raw();
         assert_eq!(
             issuer,
-            root_read.parsed.subject().as_raw(),
+            root_cert.parsed.subject().as_raw(),
             "the issuer must match byte for byte"
         );
         assert_eq!(
             leaf.parsed.subject().to_string(),
             format!("O={CLUSTER}, OU={subject}, CN={NODE}")
         );
-        let found = leaf.parsed.subject_alternative_name().unwrap().unwrap();
-        let found: Vec<String> =
-            found.value.general_names.iter().map(|name| name.to_string()).collect();
+        let san = leaf.parsed.subject_alternative_name().unwrap().unwrap();
+        let actual: Vec<String> =
+            san.value.general_names.iter().map(|name| name.to_string()).collect();
         let mut expected: Vec<String> =
             names.iter().map(|name| format!("DNSName({name})")).collect();
         expected.push(format!("URI(spiffe://{CLUSTER}.coffer.internal/node/{NODE})"));
-        assert_eq!(found, expected);
+        assert_eq!(actual, expected);
         let usage = leaf.parsed.key_usage().unwrap().unwrap();
         assert_eq!(
             (usage.critical, usage.value.flags),
@@ -101,16 +101,16 @@ fn lifetime_is_bounded_by_minimum_and_root_expiry() {
         (HOUR - 1, NOW, None),
     ] {
         let plan = LeafPlan { lifetime_secs: lifetime, now_secs: now, ..plan(Role::Worker) };
-        let made = issue_leaf(&plan, &public, &root.pem, &root.key);
+        let result = issue_leaf(&plan, &public, &root.pem, &root.key);
         match end {
             Some(end) => {
                 let claim =
-                    verify_chain(&[&fixture::only(&made.unwrap())], &root.pem, now).unwrap();
+                    verify_chain(&[&fixture::only(&result.unwrap())], &root.pem, now).unwrap();
                 let dates = (claim.not_before_secs, claim.not_after_secs);
                 assert_eq!(dates, (now - HOUR, end), "lifetime {lifetime}");
             }
             None => {
-                let error = made.expect_err("the lifetime is too short").to_string();
+                let error = result.expect_err("the lifetime is too short").to_string();
                 let expected =
                     format!("certificate lifetime is {lifetime} s; the minimum is 3600 s");
                 assert_eq!(error, expected);
@@ -140,7 +140,7 @@ fn issuance_fails_with_unusable_root_or_key() {
     let other = Root::new();
     let public = new_key().public_key();
     let worker = || plan(Role::Worker);
-    let both = [root.pem.as_str(), other.pem.as_str()].concat();
+    let two_roots = [root.pem.as_str(), other.pem.as_str()].concat();
     let leaf = root.leaf(&worker(), &public);
     let leaf = fixture::to_pem(&leaf);
     let mismatch = "signing key does not match the root certificate";
@@ -155,7 +155,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             root.key.public_key(),
             "a node cannot use the same key as the root CA",
         ),
-        ("two roots", worker(), &both, &root.key, public, "expected one root certificate, found 2"),
+        ("two roots", worker(), &two_roots, &root.key, public, "expected one root certificate, found 2"),
         (
             "invalid PEM",
             worker(),
@@ -197,8 +197,8 @@ fn issuance_fails_with_unusable_root_or_key() {
             "root certificate is not valid for another 1799996400 s; check this node's clock",
         ),
     ] {
-        let made = issue_leaf(&plan, &public, root_pem, key);
-        assert_eq!(made.expect_err(name).to_string(), expected, "{name}");
+        let result = issue_leaf(&plan, &public, root_pem, key);
+        assert_eq!(result.expect_err(name).to_string(), expected, "{name}");
     }
 }
 
@@ -208,12 +208,12 @@ fn invalid_ids_are_rejected() {
     let root = Root::new();
     let public = new_key().public_key();
     let worker = || plan(Role::Worker);
-    let long = "n".repeat(64);
-    for id in ["", "UPPER", "a b", "a.b", "*", "a\n", "a\0", "n\u{f6}de", "xn--node", "a/b", &long]
+    let long_id = "n".repeat(64);
+    for id in ["", "UPPER", "a b", "a.b", "*", "a\n", "a\0", "n\u{f6}de", "xn--node", "a/b", &long_id]
     {
         for plan in [LeafPlan { node: id, ..worker() }, LeafPlan { cluster: id, ..worker() }] {
-            let made = issue_leaf(&plan, &public, &root.pem, &root.key);
-            assert!(matches!(made, Err(LeafError::Id)), "{id:?}");
+            let result = issue_leaf(&plan, &public, &root.pem, &root.key);
+            assert!(matches!(result, Err(LeafError::Id)), "{id:?}");
         }
     }
 }
@@ -223,12 +223,12 @@ fn invalid_ids_are_rejected() {
 fn serial_numbers_are_always_positive_and_full_length() {
     let root = Root::new();
     let public = new_key().public_key();
-    for (drawn, first) in [(0x00, 0x40), (0xff, 0x7f), (0x80, 0x40), (0x3f, 0x7f)] {
-        let plan = LeafPlan { serial: [drawn; SERIAL_BYTES], ..plan(Role::Worker) };
+    for (fill_byte, first) in [(0x00, 0x40), (0xff, 0x7f), (0x80, 0x40), (0x3f, 0x7f)] {
+        let plan = LeafPlan { serial: [fill_byte; SERIAL_BYTES], ..plan(Role::Worker) };
         let der = root.leaf(&plan, &public);
         let leaf = Certificate::read(&der).unwrap();
-        assert_eq!(leaf.parsed.raw_serial().len(), SERIAL_BYTES, "{drawn:02x}");
-        assert_eq!(leaf.parsed.raw_serial()[0], first, "{drawn:02x}");
+        assert_eq!(leaf.parsed.raw_serial().len(), SERIAL_BYTES, "{fill_byte:02x}");
+        assert_eq!(leaf.parsed.raw_serial()[0], first, "{fill_byte:02x}");
     }
 }
 
@@ -246,6 +246,6 @@ fn root_with_duplicate_subject_attribute_is_rejected() {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     profile::set_serial_and_validity(&mut params, [1; SERIAL_BYTES], NOW, NOW + DAY);
     let root = params.self_signed(&key).unwrap().pem();
-    let made = issue_leaf(&plan(Role::Worker), &new_key().public_key(), &root, &key);
-    assert!(matches!(made, Err(LeafError::IssuerName)), "{made:?}");
+    let result = issue_leaf(&plan(Role::Worker), &new_key().public_key(), &root, &key);
+    assert!(matches!(result, Err(LeafError::IssuerName)), "{result:?}");
 }

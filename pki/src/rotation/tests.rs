@@ -21,8 +21,8 @@ fn node(rank: RenewalRank, issuer: Generation, turn: u32) -> NodeProgress {
     NodeProgress { rank, seen_secs: NOW, issuer, asked_secs: None, ack }
 }
 
-fn nodes<const N: usize>(all: [NodeProgress; N]) -> BTreeMap<u32, NodeProgress> {
-    (0..).zip(all).collect()
+fn nodes<const N: usize>(progress: [NodeProgress; N]) -> BTreeMap<u32, NodeProgress> {
+    (0..).zip(progress).collect()
 }
 
 fn step(
@@ -67,15 +67,15 @@ fn each_phase_has_expected_signer_trust_and_ack() {
 #[test]
 fn phases_advance_in_order_and_stale_transitions_fail() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
-    let all = [Prepared, Trusting, Reissuing, Retiring, Withdrawing];
-    let follows = [(Prepared, Trusting), (Trusting, Reissuing), (Reissuing, Retiring)];
-    for (before, after) in all.into_iter().flat_map(|one| all.map(|other| (one, other))) {
+    let phases = [Prepared, Trusting, Reissuing, Retiring, Withdrawing];
+    let transitions = [(Prepared, Trusting), (Trusting, Reissuing), (Reissuing, Retiring)];
+    for (before, after) in phases.into_iter().flat_map(|from| phases.map(|to| (from, to))) {
         let entered = rotation(RotationMode::Careful, before).enter(7, after, NOW + 1);
         let expected = Rotation { since_secs: NOW + 1, ..rotation(RotationMode::Careful, after) };
-        let may = follows.contains(&(before, after));
+        let is_allowed = transitions.contains(&(before, after));
         assert_eq!(
             entered,
-            if may { Ok(expected) } else { Err(OutOfStep) },
+            if is_allowed { Ok(expected) } else { Err(OutOfStep) },
             "{before:?} {after:?}"
         );
         assert_eq!(rotation(RotationMode::Careful, before).enter(6, after, NOW), Err(OutOfStep));
@@ -87,9 +87,9 @@ fn rotations_are_exclusive_and_never_reuse_generations() {
     let begin = |running: Option<&Rotation>, last| {
         Rotation::begin(running, 9, OLD, Generation(last), RotationMode::Careful, NOW)
     };
-    let begun = begin(None, 4).unwrap();
-    assert_eq!((begun.from, begun.to, begun.phase), (OLD, Generation(5), Phase::Prepared));
-    assert_eq!(begin(Some(&begun), 5), Err(BeginError::Running { to: Generation(5) }));
+    let started = begin(None, 4).unwrap();
+    assert_eq!((started.from, started.to, started.phase), (OLD, Generation(5), Phase::Prepared));
+    assert_eq!(begin(Some(&started), 5), Err(BeginError::Running { to: Generation(5) }));
     assert_eq!(begin(None, u32::MAX), Err(BeginError::Exhausted));
 }
 
@@ -98,13 +98,13 @@ fn rotations_are_exclusive_and_never_reuse_generations() {
 fn abort_result_depends_on_mode_and_phase() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
     let since_secs = NOW + 1;
-    let back =
+    let rolled_back =
         |phase| Ok(Some(Rotation { id: 8, since_secs, ..rotation(RotationMode::Careful, phase) }));
     let reversed = rotation(RotationMode::Reversed, Reissuing);
     let reversed = Rotation { id: 8, from: NEW, to: OLD, since_secs, ..reversed };
     for (mode, phase, expected) in [
         (RotationMode::Careful, Prepared, Ok(None)),
-        (RotationMode::Careful, Trusting, back(Withdrawing)),
+        (RotationMode::Careful, Trusting, rolled_back(Withdrawing)),
         (RotationMode::Careful, Reissuing, Ok(Some(reversed))),
         (RotationMode::Careful, Retiring, Err(AbortError::TooLate)),
         (RotationMode::Careful, Withdrawing, Err(AbortError::AlreadyAborted)),
@@ -123,12 +123,12 @@ fn abort_result_depends_on_mode_and_phase() {
 fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     let careful = |phase| rotation(RotationMode::Careful, phase);
     let worker = |issuer, turn| node(RenewalRank::Worker, issuer, turn);
-    let both = nodes([worker(OLD, 1), worker(OLD, 0)]);
-    assert_eq!(step(careful(Phase::Prepared), &both, NOW), RotationAction::Enter(Phase::Trusting));
-    assert_eq!(step(careful(Phase::Trusting), &both, NOW + 599), RotationAction::Wait);
-    let late = step(careful(Phase::Trusting), &both, NOW + 600);
+    let half_acked = nodes([worker(OLD, 1), worker(OLD, 0)]);
+    assert_eq!(step(careful(Phase::Prepared), &half_acked, NOW), RotationAction::Enter(Phase::Trusting));
+    assert_eq!(step(careful(Phase::Trusting), &half_acked, NOW + 599), RotationAction::Wait);
+    let action = step(careful(Phase::Trusting), &half_acked, NOW + 600);
     assert_eq!(
-        late,
+        action,
         RotationAction::Enter(Phase::Reissuing),
         "cross certificates should cover the late node"
     );
@@ -137,29 +137,29 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
         step(careful(Phase::Trusting), &acked, NOW),
         RotationAction::Enter(Phase::Reissuing)
     );
-    let half = nodes([worker(NEW, 1), worker(OLD, 1)]);
-    let outlook = careful(Phase::Reissuing).evaluate(&half, &OPTIONS, NOW + DAY);
+    let half_renewed = nodes([worker(NEW, 1), worker(OLD, 1)]);
+    let outlook = careful(Phase::Reissuing).evaluate(&half_renewed, &OPTIONS, NOW + DAY);
     assert_eq!(outlook.step, RotationAction::Renew(vec![1]));
     assert_eq!((outlook.counted, outlook.trusting, outlook.certified), (2, 2, 1));
     assert_eq!(outlook.missing, [1]);
     // After its grace period, a node no longer blocks the rotation and catches up on its own.
-    let mut away = half.clone();
-    away.get_mut(&0).unwrap().seen_secs = NOW + 1;
-    let outlook = careful(Phase::Reissuing).evaluate(&away, &OPTIONS, NOW + DAY + 1);
+    let mut with_stale = half_renewed.clone();
+    with_stale.get_mut(&0).unwrap().seen_secs = NOW + 1;
+    let outlook = careful(Phase::Reissuing).evaluate(&with_stale, &OPTIONS, NOW + DAY + 1);
     assert_eq!((outlook.step, outlook.stale), (RotationAction::Enter(Phase::Retiring), vec![1]));
     let for_all = Options { is_for_all: true, ..OPTIONS };
-    let outlook = careful(Phase::Reissuing).evaluate(&away, &for_all, NOW + 30 * DAY);
+    let outlook = careful(Phase::Reissuing).evaluate(&with_stale, &for_all, NOW + 30 * DAY);
     assert_eq!((outlook.step, outlook.stale), (RotationAction::Renew(vec![1]), vec![]));
     // The node reconnects while the old root is being retired.
-    assert_eq!(step(careful(Phase::Retiring), &half, NOW), RotationAction::Renew(vec![1]));
+    assert_eq!(step(careful(Phase::Retiring), &half_renewed, NOW), RotationAction::Renew(vec![1]));
     let retired = nodes([worker(NEW, 2), worker(NEW, 1)]);
     assert_eq!(step(careful(Phase::Retiring), &retired, NOW + 600), RotationAction::Wait);
     let finish = Finish { signer: NEW, dropped: OLD, is_denied: false };
-    let done = nodes([worker(NEW, 2), worker(NEW, 2)]);
-    assert_eq!(step(careful(Phase::Retiring), &done, NOW), RotationAction::Finish(finish));
+    let finished = nodes([worker(NEW, 2), worker(NEW, 2)]);
+    assert_eq!(step(careful(Phase::Retiring), &finished, NOW), RotationAction::Finish(finish));
     let finish = Finish { signer: OLD, dropped: NEW, is_denied: true };
     assert_eq!(step(careful(Phase::Withdrawing), &retired, NOW), RotationAction::Wait);
-    assert_eq!(step(careful(Phase::Withdrawing), &done, NOW), RotationAction::Finish(finish));
+    assert_eq!(step(careful(Phase::Withdrawing), &finished, NOW), RotationAction::Finish(finish));
     assert_eq!(
         step(careful(Phase::Reissuing), &BTreeMap::new(), NOW),
         RotationAction::Enter(Phase::Retiring)
@@ -170,16 +170,16 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
 #[test]
 fn acks_from_other_rotations_are_ignored() {
     let trusting = rotation(RotationMode::Careful, Phase::Trusting);
-    let said = |rotation, turn| {
+    let with_ack = |rotation, turn| {
         let ack = Some(Ack { rotation, turn });
         nodes([NodeProgress { ack, ..node(RenewalRank::Worker, OLD, 0) }])
     };
     assert_eq!(
-        step(trusting, &said(6, 2), NOW),
+        step(trusting, &with_ack(6, 2), NOW),
         RotationAction::Wait,
         "an old acknowledgment should be ignored"
     );
-    assert_eq!(step(trusting, &said(7, 1), NOW), RotationAction::Enter(Phase::Reissuing));
+    assert_eq!(step(trusting, &with_ack(7, 1), NOW), RotationAction::Enter(Phase::Reissuing));
     // With late, duplicate or reordered acknowledgments, the highest one wins.
     let acks = [Some(Ack { rotation: 7, turn: 2 }), None, Some(Ack { rotation: 6, turn: 2 })];
     assert_eq!(acks.into_iter().max().unwrap(), Some(Ack { rotation: 7, turn: 2 }));
@@ -190,28 +190,28 @@ fn managers_renew_first_and_the_leader_last() {
     let reissuing = rotation(RotationMode::Careful, Phase::Reissuing);
     let ranks =
         [RenewalRank::Leader, RenewalRank::Worker, RenewalRank::Manager, RenewalRank::Worker];
-    let mut all = nodes(ranks.map(|rank| node(rank, OLD, 1)));
-    assert_eq!(step(reissuing, &all, NOW), RotationAction::Renew(vec![2, 1, 3]));
+    let mut cluster = nodes(ranks.map(|rank| node(rank, OLD, 1)));
+    assert_eq!(step(reissuing, &cluster, NOW), RotationAction::Renew(vec![2, 1, 3]));
     for id in [1, 2, 3] {
-        all.get_mut(&id).unwrap().asked_secs = Some(NOW);
+        cluster.get_mut(&id).unwrap().asked_secs = Some(NOW);
     }
-    assert_eq!(step(reissuing, &all, NOW + 59), RotationAction::Wait);
+    assert_eq!(step(reissuing, &cluster, NOW + 59), RotationAction::Wait);
     assert_eq!(
-        step(reissuing, &all, NOW + 60),
+        step(reissuing, &cluster, NOW + 60),
         RotationAction::Renew(vec![2, 1, 3]),
         "the request should be repeated"
     );
     for id in [1, 2, 3] {
-        all.get_mut(&id).unwrap().issuer = NEW;
+        cluster.get_mut(&id).unwrap().issuer = NEW;
     }
-    assert_eq!(step(reissuing, &all, NOW + 60), RotationAction::Renew(vec![0]));
-    let many: BTreeMap<_, _> = (0..100).map(|id| (id, node(RenewalRank::Worker, OLD, 1))).collect();
-    let RotationAction::Renew(batch) = step(reissuing, &many, NOW) else {
+    assert_eq!(step(reissuing, &cluster, NOW + 60), RotationAction::Renew(vec![0]));
+    let workers: BTreeMap<_, _> = (0..100).map(|id| (id, node(RenewalRank::Worker, OLD, 1))).collect();
+    let RotationAction::Renew(batch) = step(reissuing, &workers, NOW) else {
         panic!("expected a renewal batch")
     };
     assert_eq!(batch, (0..30).collect::<Vec<_>>());
-    let harsh = rotation(RotationMode::Compromised, Phase::Reissuing);
-    let RotationAction::Renew(batch) = step(harsh, &many, NOW) else {
+    let compromised = rotation(RotationMode::Compromised, Phase::Reissuing);
+    let RotationAction::Renew(batch) = step(compromised, &workers, NOW) else {
         panic!("expected a renewal batch")
     };
     assert_eq!(batch.len(), 100);
@@ -283,7 +283,7 @@ impl World {
 
     fn begin(&mut self, mode: RotationMode) {
         let id = self.last_id + 1;
-        let begun = Rotation::begin(
+        let result = Rotation::begin(
             self.rotation.as_ref(),
             id,
             self.steady,
@@ -291,7 +291,7 @@ impl World {
             mode,
             self.now_secs,
         );
-        if let Ok(rotation) = begun {
+        if let Ok(rotation) = result {
             (self.last_used, self.last_id) = (rotation.to, id);
             self.rotation = Some(rotation);
         }
@@ -316,26 +316,26 @@ impl World {
         };
         let cross_signer =
             rotation.map_or(self.cross_signer, |rotation| rotation.cross_signer(signer));
-        let all = (1..=self.last_used.0).map(Generation);
+        let generations = (1..=self.last_used.0).map(Generation);
         let node = &mut self.nodes[n];
-        node.trust = all.filter(|one| trusts(*one)).collect();
+        node.trust = generations.filter(|generation| trusts(*generation)).collect();
         node.seen_secs = self.now_secs;
         node.ack = node.ack.max(rotation.and_then(|rotation| rotation.turn()));
-        let is_believed = trusts(node.leaf) && !self.denied.contains(&node.leaf);
-        if node.asked_secs.take().is_some() || !is_believed {
+        let is_trusted = trusts(node.leaf) && !self.denied.contains(&node.leaf);
+        if node.asked_secs.take().is_some() || !is_trusted {
             (node.leaf, node.cross_signer) = (signer, cross_signer);
         }
     }
 
     fn progress(&self) -> BTreeMap<usize, NodeProgress> {
-        let standing = |node: &Node| NodeProgress {
+        let to_progress = |node: &Node| NodeProgress {
             rank: RenewalRank::Worker,
             seen_secs: node.seen_secs,
             issuer: node.leaf,
             asked_secs: node.asked_secs,
             ack: node.ack,
         };
-        self.nodes.iter().map(standing).enumerate().collect()
+        self.nodes.iter().map(to_progress).enumerate().collect()
     }
 
     /// Evaluates the rotation as the leader would, and performs the next action.
@@ -345,8 +345,8 @@ impl World {
             RotationAction::Enter(phase) => {
                 self.rotation = Some(rotation.enter(rotation.id, phase, self.now_secs).unwrap());
             }
-            RotationAction::Renew(asked) => {
-                for n in asked {
+            RotationAction::Renew(batch) => {
+                for n in batch {
                     self.nodes[n].asked_secs = Some(self.now_secs);
                 }
             }
@@ -364,14 +364,14 @@ impl World {
 
     /// Returns whether all live nodes trust each other's certificates.
     fn is_connected(&self) -> bool {
-        let is_there = |node: &&Node| self.now_secs - node.seen_secs <= OPTIONS.grace_secs;
-        let there: Vec<_> = self.nodes.iter().filter(is_there).collect();
-        let believes = |by: &Node, of: &Node| {
-            let vouched =
-                of.cross_signer.is_some_and(|cross_signer| by.trust.contains(&cross_signer));
-            (by.trust.contains(&of.leaf) || vouched) && !self.denied.contains(&of.leaf)
+        let is_live = |node: &&Node| self.now_secs - node.seen_secs <= OPTIONS.grace_secs;
+        let live_nodes: Vec<_> = self.nodes.iter().filter(is_live).collect();
+        let trusts = |verifier: &Node, peer: &Node| {
+            let is_cross_signed =
+                peer.cross_signer.is_some_and(|cross_signer| verifier.trust.contains(&cross_signer));
+            (verifier.trust.contains(&peer.leaf) || is_cross_signed) && !self.denied.contains(&peer.leaf)
         };
-        there.iter().all(|by| there.iter().all(|of| believes(by, of)))
+        live_nodes.iter().all(|verifier| live_nodes.iter().all(|peer| trusts(verifier, peer)))
     }
 }
 

@@ -36,35 +36,35 @@ fn wrong_namespace_message_or_short_key_is_rejected() {
         assert_eq!(verify(armored, "git", MESSAGE), Err(SignatureError), "{key}");
         assert_eq!(verify(armored, NAMESPACE, b"another"), Err(SignatureError), "{key}");
     }
-    let short = include_str!("../../vectors/ssh-rsa-1024.sig");
-    assert_eq!(verify(short, NAMESPACE, MESSAGE), Err(SignatureError));
+    let short_key = include_str!("../../vectors/ssh-rsa-1024.sig");
+    assert_eq!(verify(short_key, NAMESPACE, MESSAGE), Err(SignatureError));
 }
 
 #[test]
 fn modified_or_truncated_signature_is_rejected() {
     for (armored, key) in SIGNED {
         let bytes = pem::blocks(armored, "SSH SIGNATURE").unwrap().remove(0);
-        for at in 0..bytes.len() {
+        for position in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[at] ^= 1;
-            assert_eq!(signer(&changed, NAMESPACE, MESSAGE), None, "{key} at {at}");
-            assert_eq!(signer(&bytes[..at], NAMESPACE, MESSAGE), None, "{key} truncated at {at}");
+            changed[position] ^= 1;
+            assert_eq!(signer(&changed, NAMESPACE, MESSAGE), None, "{key} at {position}");
+            assert_eq!(signer(&bytes[..position], NAMESPACE, MESSAGE), None, "{key} truncated at {position}");
         }
     }
 }
 
 #[test]
 fn hardware_key_requires_user_presence() {
-    let strings =
-        |parts: &[&[u8]]| parts.iter().flat_map(|one| with_length(one)).collect::<Vec<_>>();
+    let encode_strings =
+        |parts: &[&[u8]]| parts.iter().flat_map(|part| with_length(part)).collect::<Vec<_>>();
     let kind = b"sk-ssh-ed25519@openssh.com";
     let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
-    let key = strings(&[kind, pair.public_key().as_ref(), b"ssh:"]);
+    let key = encode_strings(&[kind, pair.public_key().as_ref(), b"ssh:"]);
     for (flags, expected) in [(USER_PRESENT, Some(true)), (0, None)] {
         let token = [flags, 0, 0, 0, 9];
         let signed =
             [digest(&SHA256, b"ssh:").as_ref(), &token, digest(&SHA256, MESSAGE).as_ref()].concat();
-        let signature = [strings(&[kind, pair.sign(&signed).as_ref()]), token.to_vec()].concat();
+        let signature = [encode_strings(&[kind, pair.sign(&signed).as_ref()]), token.to_vec()].concat();
         assert_eq!(is_valid(&key, &signature, MESSAGE), expected, "{flags}");
     }
 }

@@ -120,9 +120,9 @@ pub(crate) fn plan(role: Role) -> LeafPlan<'static> {
 
 /// Decodes PEM text that holds exactly one certificate.
 pub(crate) fn only(pem: &str) -> Vec<u8> {
-    let mut all = pem_to_der(pem).unwrap();
-    assert_eq!(all.len(), 1, "{pem}");
-    all.remove(0)
+    let mut certificates = pem_to_der(pem).unwrap();
+    assert_eq!(certificates.len(), 1, "{pem}");
+    certificates.remove(0)
 }
 
 /// Encodes a certificate as PEM.

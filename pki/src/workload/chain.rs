@@ -126,24 +126,24 @@ impl Chain {
 
     /// Returns the first and last second of the whole chain's validity, which must include now.
     pub(super) fn validity_at(&self, now_secs: u64) -> Result<(u64, u64), ChainError> {
-        let mut first = 0;
-        let mut last = u64::MAX;
+        let mut not_before = 0;
+        let mut not_after = u64::MAX;
         self.require(|_, ca| {
-            (first, last) = (first.max(ca.validity.0), last.min(ca.validity.1));
-            match (first.saturating_sub(now_secs), now_secs.saturating_sub(last)) {
+            (not_before, not_after) = (not_before.max(ca.validity.0), not_after.min(ca.validity.1));
+            match (not_before.saturating_sub(now_secs), now_secs.saturating_sub(not_after)) {
                 (0, 0) => Ok(()),
                 (secs, 0) => Err(CaError::NotYetValid { secs }),
                 (_, secs) => Err(CaError::Expired { secs }),
             }
         })?;
-        Ok((first, last))
+        Ok((not_before, not_after))
     }
 
     /// Fails unless the path length constraints allow `count` more CAs below this chain.
     pub(super) fn require_room(&self, count: usize) -> Result<(), ChainError> {
         self.require(|index, ca| {
-            let below = u32::try_from(index.saturating_add(count)).unwrap_or(u32::MAX);
-            let exceeded = ca.path_length.filter(|limit| *limit < below);
+            let cas_below = u32::try_from(index.saturating_add(count)).unwrap_or(u32::MAX);
+            let exceeded = ca.path_length.filter(|limit| *limit < cas_below);
             exceeded.map_or(Ok(()), |limit| Err(CaError::PathLength { limit }))
         })
     }
@@ -185,8 +185,8 @@ impl Ca {
         let parsed = parse(der, CERTIFICATE_BYTES_MAX)?;
         // This fails if an extension is repeated.
         parsed.extensions_map().map_err(|_| CaError::Malformed)?;
-        let basic = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
-        let basic = basic.filter(|basic| basic.value.ca).ok_or(CaError::NotCa)?;
+        let constraints = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
+        let constraints = constraints.filter(|constraints| constraints.value.ca).ok_or(CaError::NotCa)?;
         let usage = parsed.key_usage().map_err(|_| CaError::Malformed)?.map(|usage| usage.value);
         if usage.is_some_and(|usage| !usage.key_cert_sign()) || parsed.subject().iter().count() == 0
         {
@@ -203,7 +203,7 @@ impl Ca {
             key: SubjectKey { der: parsed.public_key().raw.to_vec(), id: subject_key_id(&parsed) },
             verifier: AuthorityKey::of(parsed.public_key()).map_err(|_| CaError::Key)?,
             validity: validity(&parsed),
-            path_length: basic.value.path_len_constraint,
+            path_length: constraints.value.path_len_constraint,
             signs_crls: usage.is_none_or(|usage| usage.crl_sign()),
             constraints: Constraints::default(),
             restrictions: Vec::new(),
@@ -214,11 +214,11 @@ impl Ca {
     }
 
     fn restrict(&mut self, extension: &X509Extension<'_>) -> Result<(), CaError> {
-        let copy = |id| encode::extension(id, extension.critical, extension.value);
+        let copy_as = |id| encode::extension(id, extension.critical, extension.value);
         let parsed = extension.parsed_extension();
         if let ParsedExtension::NameConstraints(constraints) = parsed {
             self.constraints = Constraints::parse(constraints, extension.value)?;
-            self.restrictions.push(copy(encode::NAME_CONSTRAINTS));
+            self.restrictions.push(copy_as(encode::NAME_CONSTRAINTS));
         } else if let ParsedExtension::ExtendedKeyUsage(usage) = parsed {
             // OpenSSL and rustls do not accept anyExtendedKeyUsage in place of these.
             self.usage = match (usage.server_auth, usage.client_auth) {
@@ -227,7 +227,7 @@ impl Ca {
                 (false, true) => Some(Usage::Client),
                 (false, false) => None,
             };
-            self.restrictions.push(copy(encode::EXTENDED_KEY_USAGE));
+            self.restrictions.push(copy_as(encode::EXTENDED_KEY_USAGE));
         } else if parsed.error().is_some() || (extension.critical && !is_supported(parsed)) {
             return Err(CaError::Extension { oid: extension.oid.to_id_string() });
         }

@@ -30,9 +30,9 @@ enum Subtree {
 impl Constraints {
     pub(super) fn parse(extension: &NameConstraints<'_>, der: &[u8]) -> Result<Self, CaError> {
         // x509-parser silently skips a list that it cannot read, which would lift the constraint.
-        let encoded = yasna::parse_der(der, |all| all.collect_sequence_of(|list| list.read_der()));
-        let read = extension.permitted_subtrees.iter().chain(&extension.excluded_subtrees).count();
-        if encoded.map(|lists| lists.len()) != Ok(read) {
+        let encoded = yasna::parse_der(der, |reader| reader.collect_sequence_of(|list| list.read_der()));
+        let parsed_count = extension.permitted_subtrees.iter().chain(&extension.excluded_subtrees).count();
+        if encoded.map(|lists| lists.len()) != Ok(parsed_count) {
             return Err(CaError::Constraint);
         }
         let parse = |list: &Option<Vec<GeneralSubtree<'_>>>| {
@@ -123,14 +123,14 @@ impl Subtree {
 }
 
 impl fmt::Display for Subtree {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Dns(domain) if domain.is_empty() => to.write_str("all DNS names"),
-            Self::Dns(domain) => to.write_str(domain),
+            Self::Dns(domain) if domain.is_empty() => f.write_str("all DNS names"),
+            Self::Dns(domain) => f.write_str(domain),
             Self::Ip { network, mask } => {
-                write!(to, "{network}/{}", mask.iter().map(|byte| byte.count_ones()).sum::<u32>())
+                write!(f, "{network}/{}", mask.iter().map(|byte| byte.count_ones()).sum::<u32>())
             }
-            Self::Uri => to.write_str("URIs"),
+            Self::Uri => f.write_str("URIs"),
         }
     }
 }

@@ -35,16 +35,16 @@ const KEY_CERT_SIGN: u8 = 0x04;
 const CRL_SIGN: u8 = 0x02;
 
 pub(super) fn sequence(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Der {
-    construct_der(|to| {
-        to.write_sequence(|to| {
-            parts.into_iter().for_each(|part| to.next().write_der(part.as_ref()));
+    construct_der(|writer| {
+        writer.write_sequence(|writer| {
+            parts.into_iter().for_each(|part| writer.next().write_der(part.as_ref()));
         });
     })
 }
 
 /// Wraps `content` in a constructed, context-specific tag.
 pub(super) fn tagged(tag: u64, content: &[u8]) -> Der {
-    construct_der(|to| to.write_tagged(Tag::context(tag), |to| to.write_der(content)))
+    construct_der(|writer| writer.write_tagged(Tag::context(tag), |writer| writer.write_der(content)))
 }
 
 pub(super) fn integer(value: u64) -> Der {
@@ -52,7 +52,7 @@ pub(super) fn integer(value: u64) -> Der {
 }
 
 pub(super) fn serial(serial: Serial) -> Der {
-    construct_der(|to| to.write_bigint_bytes(serial.bytes(), true))
+    construct_der(|writer| writer.write_bigint_bytes(serial.bytes(), true))
 }
 
 pub(super) fn time(secs: u64) -> Der {
@@ -66,7 +66,7 @@ pub(super) fn time(secs: u64) -> Der {
 
 pub(super) fn distinguished_name(attributes: &[(&[u64], &str)]) -> Der {
     sequence(attributes.iter().map(|(kind, value)| {
-        set(&sequence([oid(kind), construct_der(|to| to.write_utf8_string(value))]))
+        set(&sequence([oid(kind), construct_der(|writer| writer.write_utf8_string(value))]))
     }))
 }
 
@@ -86,7 +86,7 @@ pub(super) fn request(subject: &[u8], key: &[u8], extensions: &[Der]) -> Der {
 
 pub(super) fn extension(id: &[u64], is_critical: bool, value: &[u8]) -> Der {
     let critical = if is_critical { yasna::encode_der(&true) } else { Der::new() };
-    sequence([oid(id), critical, construct_der(|to| to.write_bytes(value))])
+    sequence([oid(id), critical, construct_der(|writer| writer.write_bytes(value))])
 }
 
 /// Returns the extensions that make a certificate a CA.
@@ -101,7 +101,7 @@ pub(super) fn ca_extensions(path_length: Option<u32>) -> Vec<Der> {
 /// Returns the extensions that restrict a certificate to TLS authentication.
 pub(super) fn leaf_extensions(usage: Usage) -> Vec<Der> {
     let purposes = [(Usage::Server, SERVER_AUTH), (Usage::Client, CLIENT_AUTH)].into_iter();
-    let purposes = purposes.filter(|(side, _)| usage.includes(*side)).map(|(_, id)| oid(id));
+    let purposes = purposes.filter(|(purpose, _)| usage.includes(*purpose)).map(|(_, id)| oid(id));
     vec![
         extension(BASIC_CONSTRAINTS, true, &sequence(None::<Der>)),
         extension(KEY_USAGE, true, &bits(&[DIGITAL_SIGNATURE], 1)),
@@ -119,7 +119,7 @@ pub(super) fn alternative_names(names: &[Name], uri: Option<&str>, is_critical: 
 }
 
 pub(super) fn subject_key_id(id: &[u8]) -> Der {
-    extension(SUBJECT_KEY_ID, false, &construct_der(|to| to.write_bytes(id)))
+    extension(SUBJECT_KEY_ID, false, &construct_der(|writer| writer.write_bytes(id)))
 }
 
 pub(super) fn authority_key_id(id: &[u8]) -> Der {
@@ -130,13 +130,13 @@ pub(super) fn crl_number(number: u64) -> Der {
     extension(CRL_NUMBER, false, &integer(number))
 }
 
-pub(super) fn crl_entry(revoked: Serial, at_secs: u64, reason: Reason) -> Der {
+pub(super) fn crl_entry(revoked: Serial, revoked_secs: u64, reason: Reason) -> Der {
     // RFC 5280 omits the extension if the reason is unspecified.
     let extensions = (reason != Reason::Unspecified).then(|| {
-        let code = construct_der(|to| to.write_enum(reason.code().into()));
+        let code = construct_der(|writer| writer.write_enum(reason.code().into()));
         sequence([extension(CRL_REASON, false, &code)])
     });
-    sequence([serial(revoked), time(at_secs), extensions.unwrap_or_default()])
+    sequence([serial(revoked), time(revoked_secs), extensions.unwrap_or_default()])
 }
 
 fn oid(arcs: &[u64]) -> Der {
@@ -144,13 +144,13 @@ fn oid(arcs: &[u64]) -> Der {
 }
 
 fn set(member: &[u8]) -> Der {
-    construct_der(|to| to.write_set_of(|to| to.next().write_der(member)))
+    construct_der(|writer| writer.write_set_of(|writer| writer.next().write_der(member)))
 }
 
 fn bits(bytes: &[u8], count: usize) -> Der {
-    construct_der(|to| to.write_bitvec_bytes(bytes, count))
+    construct_der(|writer| writer.write_bitvec_bytes(bytes, count))
 }
 
 fn tagged_bytes(tag: u64, bytes: &[u8]) -> Der {
-    construct_der(|to| to.write_tagged_implicit(Tag::context(tag), |to| to.write_bytes(bytes)))
+    construct_der(|writer| writer.write_tagged_implicit(Tag::context(tag), |writer| writer.write_bytes(bytes)))
 }

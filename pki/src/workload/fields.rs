@@ -154,13 +154,13 @@ impl Serial {
 }
 
 impl fmt::Display for Serial {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.pad(&HEXLOWER_PERMISSIVE.encode(&self.0))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&HEXLOWER_PERMISSIVE.encode(&self.0))
     }
 }
 
 impl fmt::Debug for Serial {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, to)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }

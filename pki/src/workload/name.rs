@@ -61,8 +61,8 @@ impl DnsName {
 }
 
 impl fmt::Display for DnsName {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.pad(&self.0)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
     }
 }
 
@@ -89,10 +89,10 @@ impl Name {
 }
 
 impl fmt::Display for Name {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Dns(name) => name.fmt(to),
-            Self::Ip(address) => address.fmt(to),
+            Self::Dns(name) => name.fmt(f),
+            Self::Ip(address) => address.fmt(f),
         }
     }
 }
@@ -140,13 +140,13 @@ impl DnsPattern {
 }
 
 impl fmt::Display for DnsPattern {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let prefix = match self.depth {
             Depth::Exact => "",
             Depth::OneLabel => "*.",
             Depth::Any => ".",
         };
-        write!(to, "{prefix}{}", self.base)
+        write!(f, "{prefix}{}", self.base)
     }
 }
 

@@ -173,8 +173,8 @@ impl NewKey {
 /// Returns whether a PKCS #8 key belongs to the first certificate of a chain.
 pub fn key_matches(key_pem: &str, chain_pem: &str, random: &dyn SecureRandom) -> bool {
     let pair = KeyDocument::from_pem(key_pem).and_then(|key| KeyPair::parse(&key, random));
-    let both = pair.ok().zip(Summary::of_pem(chain_pem));
-    both.is_some_and(|(pair, certificate)| pair.public().digest() == certificate.key)
+    let parsed = pair.ok().zip(Summary::of_pem(chain_pem));
+    parsed.is_some_and(|(pair, certificate)| pair.public().digest() == certificate.key)
 }
 
 /// A workload's private key. Unlike a CA's, it may be an Ed25519 key.
@@ -223,11 +223,11 @@ pub(super) fn key_id(key_bits: &[u8]) -> Vec<u8> {
 }
 
 fn names(request: &X509CertificationRequest<'_>) -> Result<Vec<Name>, CsrError> {
-    let common = request.certification_request_info.subject.iter_common_name().map(|name| {
+    let common_names = request.certification_request_info.subject.iter_common_name().map(|name| {
         name.as_str().ok().and_then(|name| Name::parse(name).ok()).ok_or(CsrError::CommonName)
     });
     let mut names = Vec::new();
-    for name in common.chain(alternative_names(request)?.into_iter().map(parse_name)) {
+    for name in common_names.chain(alternative_names(request)?.into_iter().map(parse_name)) {
         let name = name?;
         if !names.contains(&name) {
             names.push(name);

@@ -115,8 +115,8 @@ pub struct Crl {
 /// Creates a root. It has no path length constraint, so that it can cross-sign its successor.
 pub fn create_root(plan: &CaPlan<'_>, random: &dyn SecureRandom) -> Result<NewCa, SignError> {
     let key = KeyDocument::generate(random)?;
-    let signing = SigningKey::parse(key.expose(), random)?;
-    let (subject, public) = ca_identity(plan.cluster, "root", &signing);
+    let signing_key = SigningKey::parse(key.expose(), random)?;
+    let (subject, public) = ca_identity(plan.cluster, "root", &signing_key);
     let draft = Draft {
         serial: plan.serial,
         validity: period(plan.now_secs, ROOT_LIFETIME_SECS),
@@ -124,7 +124,7 @@ pub fn create_root(plan: &CaPlan<'_>, random: &dyn SecureRandom) -> Result<NewCa
         key: &public,
         extensions: encode::ca_extensions(None),
     };
-    Ok(NewCa { certificate: draft.sign(&subject, &public.id, &signing)?, key })
+    Ok(NewCa { certificate: draft.sign(&subject, &public.id, &signing_key)?, key })
 }
 
 /// Creates a PEM request that asks another CA to certify a PKCS #8 key as a signing CA.
@@ -174,8 +174,8 @@ impl<'r> Signer<'r> {
     pub fn signing_ca(&self, plan: &CaPlan<'_>) -> Result<NewCa, SignError> {
         self.chain.require_room(1)?;
         let key = KeyDocument::generate(self.random)?;
-        let signing = SigningKey::parse(key.expose(), self.random)?;
-        let (subject, public) = ca_identity(plan.cluster, "CA", &signing);
+        let signing_key = SigningKey::parse(key.expose(), self.random)?;
+        let (subject, public) = ca_identity(plan.cluster, "CA", &signing_key);
         let certificate = self.sign(Draft {
             serial: plan.serial,
             validity: self.period(plan.now_secs, SIGNING_CA_LIFETIME_SECS)?,
@@ -191,13 +191,13 @@ impl<'r> Signer<'r> {
     pub fn cross_sign(&self, plan: &CaPlan<'_>, root_pem: &str) -> Result<String, SignError> {
         // The other root and its signing CA will both be below this CA.
         self.chain.require_room(2)?;
-        let other = Chain::parse(root_pem)?;
-        let root = other.first();
-        let (_, root_last) = other.validity_at(plan.now_secs)?;
-        let (first, last) = self.period(plan.now_secs, u64::MAX)?;
+        let root_chain = Chain::parse(root_pem)?;
+        let root = root_chain.first();
+        let (_, root_expiry) = root_chain.validity_at(plan.now_secs)?;
+        let (not_before, not_after) = self.period(plan.now_secs, u64::MAX)?;
         self.sign(Draft {
             serial: plan.serial,
-            validity: (first, last.min(root_last)),
+            validity: (not_before, not_after.min(root_expiry)),
             subject: &root.subject,
             key: &root.key,
             extensions: [encode::ca_extensions(root.path_length), root.restrictions.clone()]
@@ -214,8 +214,8 @@ impl<'r> Signer<'r> {
     ) -> Result<Crl, SignError> {
         let ca = self.chain.first();
         // The list is backdated for slow clocks, but not to before a revocation that it contains.
-        let (first, last) = period(now_secs, CRL_LIFETIME_SECS);
-        let first = revoked.iter().map(|entry| entry.at_secs).fold(first, u64::max).min(now_secs);
+        let (this_update, next_update) = period(now_secs, CRL_LIFETIME_SECS);
+        let this_update = revoked.iter().map(|entry| entry.at_secs).fold(this_update, u64::max).min(now_secs);
         let entries = revoked
             .iter()
             .map(|entry| encode::crl_entry(entry.serial, entry.at_secs, entry.reason));
@@ -224,8 +224,8 @@ impl<'r> Signer<'r> {
             encode::integer(1), // version 2
             self.key.scheme().der(),
             ca.subject.clone(),
-            encode::time(first),
-            encode::time(last),
+            encode::time(this_update),
+            encode::time(next_update),
             if revoked.is_empty() { Der::new() } else { encode::sequence(entries) },
             encode::tagged(0, &encode::sequence(extensions)),
         ]);
@@ -276,9 +276,9 @@ impl<'r> Signer<'r> {
 
     /// Returns a validity period that lies within the chain's.
     fn period(&self, now_secs: u64, ttl_secs: u64) -> Result<(u64, u64), SignError> {
-        let wanted = period(now_secs, ttl_secs);
+        let requested = period(now_secs, ttl_secs);
         let limits = self.chain.validity_at(now_secs)?;
-        Ok((wanted.0.max(limits.0), wanted.1.min(limits.1)))
+        Ok((requested.0.max(limits.0), requested.1.min(limits.1)))
     }
 
     fn sign(&self, draft: Draft<'_>) -> Result<String, SignError> {

@@ -14,20 +14,20 @@ fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
     field
 }
 
-fn many(one: &[u8]) -> Vec<u8> {
-    one.repeat((4 << 20) / one.len() - 10)
+fn many(element: &[u8]) -> Vec<u8> {
+    element.repeat((4 << 20) / element.len() - 10)
 }
 
 fn estimated_bytes(shape: &Shape, bytes: &[u8]) -> usize {
-    let mut room = MemoryBudget(1 << 30);
-    assert!(room.message(shape, bytes).is_ok());
-    (1 << 30) - room.0
+    let mut budget = MemoryBudget(1 << 30);
+    assert!(budget.message(shape, bytes).is_ok());
+    (1 << 30) - budget.0
 }
 
 #[test]
 fn messages_with_millions_of_elements_are_rejected() {
-    let in_command = |number, inside: &[u8]| field(2, &field(number, inside));
-    for (what, message) in [
+    let in_command = |number, payload: &[u8]| field(2, &field(number, payload));
+    for (case, message) in [
         ("values", in_command(11, &many(&field(2, b"")))),
         ("labels", in_command(11, &field(2, &many(&field(3, b"\x0a\x03abc"))))),
         ("values with a label", in_command(11, &many(&field(2, &field(3, b""))))),
@@ -38,9 +38,9 @@ fn messages_with_millions_of_elements_are_rejected() {
         ("numbers", field(3, &field(1, &many(b"\x08\x01")))),
         ("reports split across fields", field(2, &many(&field(16, &field(2, b""))))),
     ] {
-        let refused = decode_stored::<stored::Entry>(&message[..]).unwrap_err();
-        let is_bound = matches!(refused, BoundError::TooLarge(STORED_MEMORY_BYTES_MAX));
-        assert!(is_bound, "{what}: {refused:?}");
+        let error = decode_stored::<stored::Entry>(&message[..]).unwrap_err();
+        let is_too_large = matches!(error, BoundError::TooLarge(STORED_MEMORY_BYTES_MAX));
+        assert!(is_too_large, "{case}: {error:?}");
     }
 }
 
@@ -53,8 +53,8 @@ fn large_messages_with_few_elements_are_accepted() {
     let value = stored::Value { versions: vec![version; 100], ..stored::Value::default() };
     let record = stored::snapshot_record::Record::Value(value);
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-    let read = decode_stored::<stored::SnapshotRecord>(&record[..]).unwrap();
-    assert_eq!(read.encoded_len(), record.len());
+    let decoded = decode_stored::<stored::SnapshotRecord>(&record[..]).unwrap();
+    assert_eq!(decoded.encoded_len(), record.len());
 }
 
 #[test]
@@ -62,13 +62,13 @@ fn largest_request_fits_the_storage_limit() {
     // Use the maximum number of objects per request, with as many labels as the API limit allows.
     const OBJECTS: usize = 10_000;
     let label = |n: usize| (format!("{n:04}"), String::new());
-    let mut called = v1::CreateSecretsRequest::default();
+    let mut request = v1::CreateSecretsRequest::default();
     for _ in 0..OBJECTS {
         let labels = (0..13).map(label).collect();
         let spec = v1::SecretSpec { name: "n".repeat(64), labels, ..Default::default() };
-        called.values.push(v1::NewValue { spec: Some(spec), value: vec![1], ..Default::default() });
+        request.values.push(v1::NewValue { spec: Some(spec), value: vec![1], ..Default::default() });
     }
-    let stored = called.values.iter().map(|value| stored::NewValue {
+    let stored = request.values.iter().map(|value| stored::NewValue {
         id: "i".repeat(25),
         name: value.spec.as_ref().unwrap().name.clone(),
         labels: value.spec.as_ref().unwrap().labels.clone(),
@@ -80,13 +80,13 @@ fn largest_request_fits_the_storage_limit() {
         expiry: None,
     });
     let stored = stored::CreateSecrets { class: 1, values: stored.collect() };
-    let called = called.encode_to_vec();
+    let request = request.encode_to_vec();
     let stored = stored.encode_to_vec();
-    let called = estimated_bytes(v1::CreateSecretsRequest::SHAPE, &called);
-    let stored = estimated_bytes(stored::CreateSecrets::SHAPE, &stored);
-    assert!(called < MESSAGE_MEMORY_BYTES_MAX, "{called}");
-    let more = stored.saturating_sub(called);
-    assert!(more < STORED_MEMORY_BYTES_MAX - MESSAGE_MEMORY_BYTES_MAX, "{more} bytes more");
+    let request_bytes = estimated_bytes(v1::CreateSecretsRequest::SHAPE, &request);
+    let stored_bytes = estimated_bytes(stored::CreateSecrets::SHAPE, &stored);
+    assert!(request_bytes < MESSAGE_MEMORY_BYTES_MAX, "{request_bytes}");
+    let overhead = stored_bytes.saturating_sub(request_bytes);
+    assert!(overhead < STORED_MEMORY_BYTES_MAX - MESSAGE_MEMORY_BYTES_MAX, "{overhead} bytes more");
     // The command must also fit when it is forwarded to the leader.
     assert_eq!(v1::ProposeRequest::MEMORY_BYTES_MAX, STORED_MEMORY_BYTES_MAX);
 }
@@ -95,14 +95,14 @@ fn largest_request_fits_the_storage_limit() {
 fn small_messages_cannot_exceed_the_limit() {
     fn worst(shape: &Shape) -> usize {
         // An encoded element takes at least two bytes.
-        let of = |(_, kind): &(u32, Kind)| match kind {
+        let field_cost = |(_, kind): &(u32, Kind)| match kind {
             Kind::One(shape) => worst(shape),
             Kind::List(shape) => (LIST_ROOM * shape.bytes / 2).max(worst(shape)),
             // The first entry of a map inside an element takes four bytes.
             Kind::Map(shape) => MAP_ROOM_FIRST * shape.bytes / 4,
             Kind::Text | Kind::Texts | Kind::Numbers => 64,
         };
-        shape.fields.iter().map(of).max().unwrap_or_default() + BLOCK_BYTES
+        shape.fields.iter().map(field_cost).max().unwrap_or_default() + BLOCK_BYTES
     }
     for shape in [
         v1::CreateSecretsRequest::SHAPE,
@@ -128,8 +128,8 @@ fn truncated_or_invalid_input_does_not_panic() {
         vec![0x0e; 1 << 20],
         b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01".repeat(1 << 17),
     ] {
-        let refused = bound::<stored::Entry>(&bytes, 1 << 30);
-        assert!(matches!(refused, Err(BoundError::Malformed)));
+        let result = bound::<stored::Entry>(&bytes, 1 << 30);
+        assert!(matches!(result, Err(BoundError::Malformed)));
     }
 }
 
@@ -156,7 +156,7 @@ fn number(field: u8, wire_type: u8, bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn each_field_kind_has_the_expected_cost() {
     let label = field(9, b"");
-    for (what, message, room) in [
+    for (case, message, cost) in [
         ("nothing", vec![], 0),
         ("an inline message", field(4, b""), 0),
         ("one list element, with capacity for four", field(3, b""), 4 * 100 + 32),
@@ -187,26 +187,26 @@ fn each_field_kind_has_the_expected_cost() {
         ("an unknown length-delimited field", field(8, &[0xff; 300]), 0),
         ("a group, which is skipped", [number(8, 3, b""), number(8, 4, b"")].concat(), 0),
     ] {
-        assert_eq!(estimated_bytes(&OUTSIDE, &message), room, "{what}");
+        assert_eq!(estimated_bytes(&OUTSIDE, &message), cost, "{case}");
         // The next field must still be parsed correctly.
-        let followed = [message, field(5, b"abc")].concat();
-        assert_eq!(estimated_bytes(&OUTSIDE, &followed), room + 32, "{what}, followed by a string");
+        let with_suffix = [message, field(5, b"abc")].concat();
+        assert_eq!(estimated_bytes(&OUTSIDE, &with_suffix), cost + 32, "{case}, followed by a string");
     }
 }
 
 #[test]
 fn message_exactly_at_the_limit_is_accepted() {
-    let one = field(3, b"");
-    assert!(MemoryBudget(432).message(&OUTSIDE, &one).is_ok());
-    assert!(matches!(MemoryBudget(431).message(&OUTSIDE, &one), Err(BudgetError::Full)));
+    let element = field(3, b"");
+    assert!(MemoryBudget(432).message(&OUTSIDE, &element).is_ok());
+    assert!(matches!(MemoryBudget(431).message(&OUTSIDE, &element), Err(BudgetError::Full)));
 }
 
 #[test]
 fn truncated_numbers_are_malformed() {
     for (wire_type, bytes) in [(0, &[0x80][..]), (1, &[0; 7]), (5, &[0; 3]), (6, &[0; 8]), (7, &[])]
     {
-        let refused = MemoryBudget(1 << 30).message(&OUTSIDE, &number(7, wire_type, bytes));
-        assert!(matches!(refused, Err(BudgetError::Malformed)), "wire type {wire_type}");
+        let result = MemoryBudget(1 << 30).message(&OUTSIDE, &number(7, wire_type, bytes));
+        assert!(matches!(result, Err(BudgetError::Malformed)), "wire type {wire_type}");
     }
 }
 
@@ -223,21 +223,21 @@ fn only_messages_above_the_threshold_are_scanned() {
 #[test]
 fn non_contiguous_buffers_are_rejected() {
     let entry = stored::Entry::default().encode_to_vec();
-    let whole = [field(1, b""), entry].concat();
-    let (first, second) = whole.split_at(1);
-    let refused = decode_stored::<stored::SnapshotRecord>(Buf::chain(first, second));
-    assert!(matches!(refused, Err(BoundError::Malformed)), "later chunks would bypass the limit");
+    let bytes = [field(1, b""), entry].concat();
+    let (first, second) = bytes.split_at(1);
+    let result = decode_stored::<stored::SnapshotRecord>(Buf::chain(first, second));
+    assert!(matches!(result, Err(BoundError::Malformed)), "later chunks would bypass the limit");
 }
 
 #[test]
 fn errors_have_expected_messages_and_sources() {
     use std::error::Error;
-    let most = BoundError::TooLarge(MESSAGE_MEMORY_BYTES_MAX);
-    assert!(most.to_string().ends_with("more than 40 MiB: split it into smaller ones"), "{most}");
+    let too_large = BoundError::TooLarge(MESSAGE_MEMORY_BYTES_MAX);
+    assert!(too_large.to_string().ends_with("more than 40 MiB: split it into smaller ones"), "{too_large}");
     assert!(BoundError::TooLarge(STORED_MEMORY_BYTES_MAX).to_string().contains(" 56 MiB"));
     assert_eq!(BoundError::Malformed.to_string(), "the message is not valid protobuf");
-    assert!(most.source().is_none() && BoundError::Malformed.source().is_none());
-    let other = decode_stored::<stored::Entry>(&b"\x0a"[..]).unwrap_err();
-    assert_eq!(other.to_string(), "the message does not match the expected type");
-    assert!(other.source().is_some());
+    assert!(too_large.source().is_none() && BoundError::Malformed.source().is_none());
+    let wrong_type = decode_stored::<stored::Entry>(&b"\x0a"[..]).unwrap_err();
+    assert_eq!(wrong_type.to_string(), "the message does not match the expected type");
+    assert!(wrong_type.source().is_some());
 }

@@ -81,12 +81,12 @@ async fn streams_carry_every_message_in_order() {
     let mut grpc = Grpc::new(Server::<(), Echo>::new(()));
     let texts = || Request::new(tokio_stream::iter([text("a"), text("b")]));
 
-    let twice = client::server_streaming(&mut grpc, path("/twice"), Request::new(text("a"))).await;
-    assert_eq!(joined(twice.unwrap().into_inner()).await, "aa");
-    let join = client::client_streaming::<Text>(&mut grpc, path("/join"), texts()).await;
-    assert_eq!(join.unwrap().into_inner(), text("ab"));
-    let both = client::streaming(&mut grpc, path("/streaming"), texts()).await;
-    assert_eq!(joined(both.unwrap().into_inner()).await, "ab");
+    let response = client::server_streaming(&mut grpc, path("/twice"), Request::new(text("a"))).await;
+    assert_eq!(joined(response.unwrap().into_inner()).await, "aa");
+    let response = client::client_streaming::<Text>(&mut grpc, path("/join"), texts()).await;
+    assert_eq!(response.unwrap().into_inner(), text("ab"));
+    let response = client::streaming(&mut grpc, path("/streaming"), texts()).await;
+    assert_eq!(joined(response.unwrap().into_inner()).await, "ab");
 }
 
 #[tokio::test]

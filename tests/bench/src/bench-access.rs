@@ -64,26 +64,26 @@ async fn main() -> Result<()> {
     let dir = std::path::absolute(&args.dir)?;
     let mut pairs = Vec::new();
     for pair in 0..args.pairs {
-        let mut cells = [[0.0; 2]; 2];
+        let mut cpu_times = [[0.0; 2]; 2];
         // Alternate which of the two systems is measured first.
         for side in [pair % 2, 1 - pair % 2] {
-            cells[side] =
+            cpu_times[side] =
                 cpu_us([&args.before, &cofferd][side], &dir, side == 1, args.secs).await?;
         }
-        pairs.push(cells);
+        pairs.push(cpu_times);
     }
     let mut table =
         Table::new(&["measurement", "baseline (us)", "current (us)", "median ratio", "target"]);
-    for (at, what) in ["CPU per create", "CPU per read"].into_iter().enumerate() {
-        let [before, now] = [0, 1].map(|side| median(pairs.iter().map(|cells| cells[side][at])));
-        let ratio = median(pairs.iter().map(|[before, now]| now[at] / before[at]));
-        table.row(vec![json!(what), json!(before), json!(now), json!(ratio), json!("1.05")]);
+    for (column, label) in ["CPU per create", "CPU per read"].into_iter().enumerate() {
+        let [baseline, current] = [0, 1].map(|side| median(pairs.iter().map(|cpu_times| cpu_times[side][column])));
+        let ratio = median(pairs.iter().map(|[baseline, current]| current[column] / baseline[column]));
+        table.row(vec![json!(label), json!(baseline), json!(current), json!(ratio), json!("1.05")]);
     }
-    for (what, took, target) in [
+    for (label, micros, target) in [
         ("one access decision", decision_us()?, "2 us"),
         ("list 100 secrets, p50", list_us(&cofferd, &dir).await?, "2000 us"),
     ] {
-        table.row(vec![json!(what), json!(null), json!(took), json!(null), json!(target)]);
+        table.row(vec![json!(label), json!(null), json!(micros), json!(null), json!(target)]);
     }
     table.print(args.json);
     Ok(())
@@ -103,13 +103,13 @@ async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Resu
     }
     let channels = || channels.iter().cloned().cycle().take(CLIENTS);
     let secs = Duration::from_secs_f64(secs);
-    let server = [daemon.pid()];
+    let server_pids = [daemon.pid()];
     let readers = channels().map(|channel| Reader::new(channel, &config));
-    let read = load(readers.collect(), secs, &server, &[]).await?;
+    let reads = load(readers.collect(), secs, &server_pids, &[]).await?;
     let creators = channels()
         .enumerate()
         .map(|(n, channel)| Creator::new(channel, format!("{OWN}-{n}"), 1, 1024));
-    Ok([load(creators.collect(), secs, &server, &[]).await?.server_us, read.server_us])
+    Ok([load(creators.collect(), secs, &server_pids, &[]).await?.server_us, reads.server_us])
 }
 
 fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
@@ -133,11 +133,11 @@ async fn bind_all(daemon: &Daemon) -> Result<()> {
     }
     let mut swarm = v1::swarm_client::SwarmClient::new(daemon.connect().await?);
     let node = swarm.inspect(v1::InspectSwarmRequest {}).await?.into_inner().node_id;
-    let mut work = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for identity in 0..IDENTITIES {
-        work.spawn(bind(access.clone(), identity, format!("{node}:{}", FIRST_UID + identity)));
+        tasks.spawn(bind(access.clone(), identity, format!("{node}:{}", FIRST_UID + identity)));
     }
-    Ok(work.join_all().await.into_iter().collect::<std::result::Result<(), _>>()?)
+    Ok(tasks.join_all().await.into_iter().collect::<std::result::Result<(), _>>()?)
 }
 
 async fn bind(
@@ -169,10 +169,10 @@ fn decision_us() -> Result<f64> {
             policy.put_binding(Binding { subject, role: Role::Developer, names, until: FOREVER });
         }
     }
-    let asked: Vec<_> = (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
+    let requests: Vec<_> = (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
     let start = Instant::now();
     let count = 1_000_000;
-    for (uid, name) in asked.iter().cycle().take(count) {
+    for (uid, name) in requests.iter().cycle().take(count) {
         let rights =
             black_box(&policy).rights_of_user(Some(Login::User(node, *uid)), Timestamp::default());
         assert!(rights.may(Verb::Read, Kind::Secret, name));
@@ -195,7 +195,7 @@ async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
         latencies.push(start.elapsed());
         assert!(
             listed.len() == 100
-                && listed.iter().flat_map(|one| &one.spec).all(|one| one.name.starts_with(OWN))
+                && listed.iter().flat_map(|secret| &secret.spec).all(|spec| spec.name.starts_with(OWN))
         );
     }
     Ok(latencies.percentiles([0.5])[0])

@@ -50,45 +50,45 @@ async fn main() -> Result<()> {
     daemon.stop(Signal::TERM)?;
     let socket = daemon.socket();
     let coffer = |line: &str| -> Result<(f64, usize)> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut command = Command::new(cofferd.with_file_name("coffer"));
         let output =
             command.arg(format!("-Hunix://{}", socket.display())).args(line.split(' ')).output()?;
         if !output.status.success() {
             return Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)).into());
         }
-        Ok((begun.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout).lines().count()))
+        Ok((started.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout).lines().count()))
     };
-    let succeeds = async |line: &str, begun: Instant| loop {
+    let time_to_success = async |line: &str, started: Instant| loop {
         match coffer(line) {
-            Ok(_) => return Ok(begun.elapsed().as_secs_f64()),
-            Err(error) if begun.elapsed().as_secs() > 600 => return Err(error),
+            Ok(_) => return Ok(started.elapsed().as_secs_f64()),
+            Err(error) if started.elapsed().as_secs() > 600 => return Err(error),
             Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
         }
     };
     let mut table = Table::new(&["measurement", "time (s)", "output lines", "target (s)"]);
-    let begun = Instant::now();
+    let started = Instant::now();
     daemon.start_again()?;
-    let empty = succeeds("secret create --generate 16 one", begun).await?;
+    let empty_secs = time_to_success("secret create --generate 16 one", started).await?;
     daemon.stop(Signal::TERM)?;
     fill(&daemon.state_dir(), args.records)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     daemon.start_again()?;
-    let full = succeeds("secret create --generate 16 two", begun).await?;
-    let readable = succeeds("audit -n 1", begun).await?;
-    for (what, seconds, target) in [
-        ("startup to first write, empty audit log", empty, None),
-        ("startup to first write", full, Some(empty + 2.0)),
-        ("startup to first query", readable, None),
+    let full_secs = time_to_success("secret create --generate 16 two", started).await?;
+    let query_secs = time_to_success("audit -n 1", started).await?;
+    for (label, seconds, target) in [
+        ("startup to first write, empty audit log", empty_secs, None),
+        ("startup to first write", full_secs, Some(empty_secs + 2.0)),
+        ("startup to first query", query_secs, None),
     ] {
-        table.row(vec![json!(what), json!(seconds), json!(null), json!(target)]);
+        table.row(vec![json!(label), json!(seconds), json!(null), json!(target)]);
     }
-    let one = secret(77);
+    let id = secret(77);
     for line in [
         "audit".to_owned(),
-        format!("audit reads {one} --since 7d"),
-        format!("audit reads {one} --since 365d"),
-        format!("audit --object {one} --changes --since 365d"),
+        format!("audit reads {id} --since 7d"),
+        format!("audit reads {id} --since 365d"),
+        format!("audit --object {id} --changes --since 365d"),
         "audit --who user-7 --since 30d".to_owned(),
         "audit --who nobody --since 365d".to_owned(),
         "audit --since 200d --until 4799h".to_owned(),
@@ -128,9 +128,9 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
         Settings { max_bytes: AUDIT_MAX_BYTES, ..Settings::default() },
     )?;
     let start = Timestamp::from_nanos(coffer_os::clock::now().nanos() - SPAN_NS);
-    let record = |number: u64| {
-        let drawn = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let drawn = (drawn ^ drawn >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 16;
+    let make_record = |number: u64| {
+        let hash = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let hash = (hash ^ hash >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 16;
         let call = if number.is_multiple_of(10) { Call::SecretsRotate } else { Call::SecretsRead };
         let actor = Actor {
             uid: u32::MAX - 1,
@@ -139,15 +139,15 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
             address: Some([10, 0, 0, 9].into()),
             ..Actor::CLUSTER
         };
-        let identity = format!("user-{}", drawn / SECRETS % IDENTITIES);
+        let identity = format!("user-{}", hash / SECRETS % IDENTITIES);
         let login = "session 3fa2c1d0".to_owned();
         let binding = "team developer shop-*".to_owned();
-        let by = Attribution { identity, login, binding, ..Attribution::default() };
-        let record = Record::new(start.plus(SPAN_NS / count * number), actor, Some(by));
-        Record { index: 1_000 + number, touched: vec![secret(drawn % SECRETS)], ..record }
+        let attribution = Attribution { identity, login, binding, ..Attribution::default() };
+        let record = Record::new(start.plus(SPAN_NS / count * number), actor, Some(attribution));
+        Record { index: 1_000 + number, touched: vec![secret(hash % SECRETS)], ..record }
     };
     for first in (0..count).step_by(10_000) {
-        audit.record_applied((first..count.min(first + 10_000)).map(record).collect());
+        audit.record_applied((first..count.min(first + 10_000)).map(make_record).collect());
     }
     Ok(audit.flush()?)
 }

@@ -89,8 +89,8 @@ struct Bench {
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::parse();
-    if let Some(out) = &args.follow {
-        return renewing::follow(out);
+    if let Some(out_dir) = &args.follow {
+        return renewing::follow(out_dir);
     }
     args.dir = args.dir.canonicalize()?;
     let runtime =
@@ -129,12 +129,12 @@ impl Bench {
             let dns = vec![format!("web.{DOMAIN}")];
             let grant =
                 CertificateGrant { profile: PROFILE.into(), dns, per, ..Default::default() };
-            let measuring =
+            let measurement =
                 renewing::measure(&self.managers, &self.args.dir, grant, self.args.renewals);
-            let [p99_us] = measuring.await?.percentiles([0.99]);
-            let what = format!("renewal to the last of 3 files, per={kind}, p99 (ms)");
+            let [p99_us] = measurement.await?.percentiles([0.99]);
+            let label = format!("renewal to the last of 3 files, per={kind}, p99 (ms)");
             self.table.row(vec![
-                json!(what),
+                json!(label),
                 json!(p99_us / 1e3),
                 json!(null),
                 json!(null),
@@ -145,28 +145,28 @@ impl Bench {
     }
 
     async fn wave(&mut self) -> Result<(), Failure> {
-        let mut filling = JoinSet::new();
+        let mut tasks = JoinSet::new();
         for mut signer in self.signers.clone() {
             let count = self.args.records.div_ceil(self.args.clients);
-            filling.spawn(async move {
+            tasks.spawn(async move {
                 for _ in 0..count {
                     signer.ask().await?;
                 }
                 Ok::<_, Status>(())
             });
         }
-        filling.join_all().await.into_iter().collect::<Result<(), _>>()?;
+        tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;
         let mut rounds = Vec::new();
         for round in 0..self.args.rounds {
-            let alone = self.creation_p99_ms(format!("alone-{round}")).await?;
+            let baseline_ms = self.creation_p99_ms(format!("alone-{round}")).await?;
             tokio::select! {
-                during = self.creation_p99_ms(format!("wave-{round}")) => rounds.push((during?, alone)),
+                wave_ms = self.creation_p99_ms(format!("wave-{round}")) => rounds.push((wave_ms?, baseline_ms)),
                 error = self.sign_steadily() => return Err(error.into()),
             }
         }
-        let what =
+        let label =
             format!("secret creation beside {} certificates/s vs. alone, p99 (ms)", self.args.wave);
-        self.compare(&what, &rounds, "<= 2");
+        self.compare(&label, &rounds, "<= 2");
         Ok(())
     }
 
@@ -190,27 +190,27 @@ impl Bench {
     }
 
     async fn signing(&mut self) -> Result<(), Failure> {
-        let time = self.time();
+        let duration = self.time();
         let bao = OpenBao::start(&self.args.bao, &self.args.dir, DOMAIN).await?;
         let pids: Vec<_> = self.managers.iter().map(Daemon::pid).collect();
-        let [mut with_nodes, mut with_bao, mut cpu] = [const { Vec::new() }; 3];
+        let [mut vs_nodes, mut vs_bao, mut cpu] = [const { Vec::new() }; 3];
         for _ in 0..self.args.rounds {
-            let joined = nodes::join(&self.managers, self.args.clients).await?;
+            let fleet = nodes::join(&self.managers, self.args.clients).await?;
             let start = Instant::now();
-            let of_nodes =
-                nodes::renew(&joined, time).await? as f64 / start.elapsed().as_secs_f64();
-            let ours = load(self.signers.clone(), time, &pids, &[]).await?;
+            let node_rate =
+                nodes::renew(&fleet, duration).await? as f64 / start.elapsed().as_secs_f64();
+            let coffer = load(self.signers.clone(), duration, &pids, &[]).await?;
             let mut clients = Vec::new();
             for Signer { csr, name, .. } in &self.signers {
                 clients.push(bao.signer(csr, name).await?);
             }
-            let theirs = load(clients, time, &[bao.pid()], &[]).await?;
-            with_nodes.push((ours.per_second, of_nodes));
-            with_bao.push((ours.per_second, theirs.per_second));
-            cpu.push((ours.server_us, theirs.server_us));
+            let openbao = load(clients, duration, &[bao.pid()], &[]).await?;
+            vs_nodes.push((coffer.per_second, node_rate));
+            vs_bao.push((coffer.per_second, openbao.per_second));
+            cpu.push((coffer.server_us, openbao.server_us));
         }
-        self.compare("signing vs. node certificates (ops/s)", &with_nodes, ">= 0.8");
-        self.compare("signing vs. one OpenBao node (ops/s)", &with_bao, "> 1, aim 5");
+        self.compare("signing vs. node certificates (ops/s)", &vs_nodes, ">= 0.8");
+        self.compare("signing vs. one OpenBao node (ops/s)", &vs_bao, "> 1, aim 5");
         self.compare("server CPU per certificate vs. OpenBao (us)", &cpu, "");
         Ok(())
     }
@@ -220,11 +220,11 @@ impl Bench {
     }
 
     /// Adds a row with the medians of each round's result, baseline and ratio.
-    fn compare(&mut self, what: &str, rounds: &[(f64, f64)], target: &str) {
-        let cell = |figure: fn(&(f64, f64)) -> f64| json!(median(rounds.iter().map(figure)));
-        let result = cell(|round| round.0);
-        let baseline = cell(|round| round.1);
-        let ratio = cell(|(result, baseline)| result / baseline);
-        self.table.row(vec![json!(what), result, baseline, ratio, json!(target)]);
+    fn compare(&mut self, label: &str, rounds: &[(f64, f64)], target: &str) {
+        let median_of = |metric: fn(&(f64, f64)) -> f64| json!(median(rounds.iter().map(metric)));
+        let result = median_of(|round| round.0);
+        let baseline = median_of(|round| round.1);
+        let ratio = median_of(|(result, baseline)| result / baseline);
+        self.table.row(vec![json!(label), result, baseline, ratio, json!(target)]);
     }
 }

@@ -79,9 +79,9 @@ fn main() -> Result<(), Failure> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let program = args.consul.canonicalize()?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (_managers, ours) = start(&args).await?;
-        let theirs = ConsulCluster::start(&program, &args.dir).await?;
-        compare(&args, [&ours, &theirs.servers]).await
+        let (_managers, coffer) = start(&args).await?;
+        let consul = ConsulCluster::start(&program, &args.dir).await?;
+        compare(&args, [&coffer, &consul.servers]).await
     })
 }
 
@@ -90,22 +90,22 @@ async fn start(args: &Args) -> Result<(Vec<Daemon>, Servers), Failure> {
     let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
     let run = |line: &str| managers[0].coffer(line);
     run(&format!("cluster update --consul-addr {PORT}"))?;
-    let mut ours = Servers::trusting(&run("cluster api --ca")?)?;
-    ours.token = run("access token create -qy bench --role developer --names consul/*")?;
-    (ours.addrs, ours.pids) =
-        managers.iter().map(|it| (format!("{}:{PORT}", it.ip()), it.pid())).unzip();
-    Ok((managers, ours))
+    let mut coffer = Servers::trusting(&run("cluster api --ca")?)?;
+    coffer.token = run("access token create -qy bench --role developer --names consul/*")?;
+    (coffer.addrs, coffer.pids) =
+        managers.iter().map(|manager| (format!("{}:{PORT}", manager.ip()), manager.pid())).unzip();
+    Ok((managers, coffer))
 }
 
-async fn compare(args: &Args, sides: [&Servers; 2]) -> Result<(), Failure> {
-    for servers in sides {
+async fn compare(args: &Args, systems: [&Servers; 2]) -> Result<(), Failure> {
+    for servers in systems {
         for node in 0..servers.addrs.len() {
             servers.retry(node, "PUT", "/kv/watched", "").await?;
         }
     }
     let mut rounds = Vec::new();
     for _ in 0..args.rounds {
-        rounds.push((measure(args, sides[0]).await?, measure(args, sides[1]).await?));
+        rounds.push((measure(args, systems[0]).await?, measure(args, systems[1]).await?));
     }
     let mut table = Table::new(&["measurement", "Coffer", "Consul", "ratio", "target"]);
     let rows = [
@@ -115,14 +115,14 @@ async fn compare(args: &Args, sides: [&Servers; 2]) -> Result<(), Failure> {
         ("CPU without watchers (% of a core)", ""),
         ("CPU while they wait (% of a core)", "as without"),
     ];
-    for (row, (what, target)) in rows.into_iter().take(rounds[0].0.len()).enumerate() {
-        let ours = median(rounds.iter().map(|round| round.0[row]));
-        let theirs = median(rounds.iter().map(|round| round.1[row]));
+    for (row, (label, target)) in rows.into_iter().take(rounds[0].0.len()).enumerate() {
+        let coffer = median(rounds.iter().map(|round| round.0[row]));
+        let consul = median(rounds.iter().map(|round| round.1[row]));
         table.row(vec![
-            json!(what),
-            json!(ours),
-            json!(theirs),
-            json!(ours / theirs),
+            json!(label),
+            json!(coffer),
+            json!(consul),
+            json!(coffer / consul),
             json!(target),
         ]);
     }
@@ -136,14 +136,14 @@ async fn measure(args: &Args, servers: &Servers) -> Result<Vec<f64>, Failure> {
         let (_, wake_ms) = watch(args, servers).await?;
         return Ok(vec![writes(args, servers, 1).await?, wake_ms]);
     }
-    let idle = cpu_percent(args, servers).await;
-    let (waiting, wake_ms) = watch(args, servers).await?;
+    let idle_cpu = cpu_percent(args, servers).await;
+    let (waiting_cpu, wake_ms) = watch(args, servers).await?;
     Ok(vec![
         writes(args, servers, 1).await?,
         wake_ms,
         writes(args, servers, 3).await?,
-        idle,
-        waiting,
+        idle_cpu,
+        waiting_cpu,
     ])
 }
 
@@ -174,12 +174,12 @@ async fn watch(args: &Args, servers: &Servers) -> Result<(f64, f64), Failure> {
             io::Result::Ok(connection)
         });
     }
-    let waiting = cpu_percent(args, servers).await;
+    let waiting_cpu = cpu_percent(args, servers).await;
     let mut writer = servers.connect(0).await?;
     let start = Instant::now();
     put(&mut writer, "/kv/watched").await?;
     let _connections = watchers.join_all().await.into_iter().collect::<io::Result<Vec<_>>>()?;
-    Ok((waiting, start.elapsed().as_secs_f64() * 1e3))
+    Ok((waiting_cpu, start.elapsed().as_secs_f64() * 1e3))
 }
 
 async fn cpu_percent(args: &Args, servers: &Servers) -> f64 {

@@ -52,8 +52,8 @@ struct Args {
 }
 
 fn main() -> Result<(), Failure> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(("reader", rest)) = words.split_first().map(|(first, rest)| (first.as_str(), rest))
+    let argv: Vec<String> = std::env::args().skip(1).collect();
+    if let Some(("reader", rest)) = argv.split_first().map(|(first, rest)| (first.as_str(), rest))
     {
         return reader::run(rest);
     }
@@ -82,10 +82,10 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
     Ok(table)
 }
 
-fn row(table: &mut Table, what: &str, mut latencies: Latencies) {
+fn row(table: &mut Table, label: &str, mut latencies: Latencies) {
     let [best, p50, p99, worst] = latencies.percentiles([0.0, 0.5, 0.99, 1.0]);
-    let figures = [best, p50, p99, worst].map(|us| json!(us / 1e3));
-    table.row([vec![json!(what)], figures.to_vec(), vec![json!("ms")]].concat());
+    let values = [best, p50, p99, worst].map(|us| json!(us / 1e3));
+    table.row([vec![json!(label)], values.to_vec(), vec![json!("ms")]].concat());
 }
 
 /// Measures the time and memory needed to publish and mount 1,000 subtrees.
@@ -99,15 +99,15 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
     let threads = std::num::NonZeroUsize::MIN;
     let options =
         coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(AcceptAll), alone: None };
-    let system = coffer_fusefs::FileSystem::start(options)?;
-    let content = Arc::new(coffer_memory::Guarded::filled(64, |room| room.fill(1))?);
-    let before = own_memory();
-    let kernel = kernel_memory();
+    let filesystem = coffer_fusefs::FileSystem::start(options)?;
+    let content = Arc::new(coffer_memory::Guarded::filled(64, |buffer| buffer.fill(1))?);
+    let process_before = own_memory();
+    let kernel_before = kernel_memory();
     let mut latencies = Latencies::default();
     let mut mounts = Vec::new();
     let start = Instant::now();
     for number in 0..1_000_u64 {
-        let one = Instant::now();
+        let task_start = Instant::now();
         let id = coffer_fusefs::SubtreeId::from_random((number + 1).to_le_bytes());
         let file = coffer_fusefs::File {
             name: coffer_fusefs::FileName::parse("token")?,
@@ -120,22 +120,22 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
             modified_ns: 0,
             content: Arc::clone(&content),
         };
-        system.publish(id, vec![file])?;
-        mounts.push(system.tree_of(id)?);
-        latencies.push(one.elapsed());
+        filesystem.publish(id, vec![file])?;
+        mounts.push(filesystem.tree_of(id)?);
+        latencies.push(task_start.elapsed());
     }
-    let took = start.elapsed();
-    let [ours, kernel] = [own_memory() - before, kernel_memory() - kernel].map(|bytes| bytes / 1e6);
+    let elapsed = start.elapsed();
+    let [process_kb, kernel_kb] = [own_memory() - process_before, kernel_memory() - kernel_before].map(|bytes| bytes / 1e6);
     row(table, "publish and mount one task's files", latencies);
-    let all = json!(took.as_secs_f64() * 1e3);
-    let one = |what: &str, figure, unit: &str| {
-        vec![json!(what), json!(figure), json!(null), json!(null), json!(null), json!(unit)]
+    let total_ms = json!(elapsed.as_secs_f64() * 1e3);
+    let single_value = |label: &str, value, unit: &str| {
+        vec![json!(label), json!(value), json!(null), json!(null), json!(null), json!(unit)]
     };
-    table.row(one("publish and mount for 1,000 tasks", all, "ms"));
-    table.row(one("process memory per task", json!(ours), "KB"));
-    table.row(one("kernel memory per task", json!(kernel), "KB"));
+    table.row(single_value("publish and mount for 1,000 tasks", total_ms, "ms"));
+    table.row(single_value("process memory per task", json!(process_kb), "KB"));
+    table.row(single_value("kernel memory per task", json!(kernel_kb), "KB"));
     drop(mounts);
-    system.stop()?;
+    filesystem.stop()?;
     Ok(())
 }
 
@@ -150,11 +150,11 @@ fn kernel_memory() -> f64 {
 
 fn field(file: &str, names: &[&str]) -> f64 {
     let text = fs::read_to_string(file).unwrap_or_default();
-    let of = |name: &&str| {
+    let read_kib = |name: &&str| {
         let line = text.lines().find_map(|line| line.strip_prefix(*name)?.strip_prefix(':'));
         line.and_then(|rest| rest.split_whitespace().next()?.parse::<f64>().ok()).unwrap_or(0.0)
     };
-    names.iter().map(of).sum::<f64>() * 1024.0
+    names.iter().map(read_kib).sum::<f64>() * 1024.0
 }
 
 struct Bench<'a> {
@@ -166,13 +166,13 @@ struct Bench<'a> {
 
 impl<'a> Bench<'a> {
     fn new(args: &'a Args) -> Result<Self, Failure> {
-        let place = daemon::Scratch::new(&fs::canonicalize(&args.dir)?, "tasks")?;
-        let open = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
-        open(place.path(), 0o755)?;
-        fs::copy(std::env::current_exe()?, place.path().join("reader"))?;
-        open(&place.path().join("reader"), 0o755)?;
+        let scratch = daemon::Scratch::new(&fs::canonicalize(&args.dir)?, "tasks")?;
+        let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+        set_mode(scratch.path(), 0o755)?;
+        fs::copy(std::env::current_exe()?, scratch.path().join("reader"))?;
+        set_mode(&scratch.path().join("reader"), 0o755)?;
         let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
-        Ok(Self { args, cofferd, place })
+        Ok(Self { args, cofferd, place: scratch })
     }
 
     /// Creates the output directory for tasks in the given mode.
@@ -190,7 +190,7 @@ impl<'a> Bench<'a> {
         mode: &str,
         secrets: &[(&str, Vec<u8>)],
     ) -> Result<PathBuf, Failure> {
-        let out = self.out(mode)?;
+        let out_dir = self.out(mode)?;
         let mut client = SecretsClient::new(wire.clone());
         let mut grants = Vec::new();
         for (name, value) in secrets {
@@ -210,7 +210,7 @@ impl<'a> Bench<'a> {
         }
         let program = self.place.path().join("reader").display().to_string();
         let command =
-            [program.as_str(), "reader", mode, &out.display().to_string()].map(str::to_owned);
+            [program.as_str(), "reader", mode, &out_dir.display().to_string()].map(str::to_owned);
         let spec = ServiceSpec {
             name: mode.to_owned(),
             command: command.to_vec(),
@@ -221,25 +221,25 @@ impl<'a> Bench<'a> {
         let mut services = ServicesClient::new(wire.clone());
         let request = CreateServiceRequest { spec: Some(spec), ..Default::default() };
         services.create_service(request).await?;
-        Ok(out)
+        Ok(out_dir)
     }
 
     /// Compares read latency with tmpfs.
     async fn opens(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::init(&self.cofferd, &self.args.dir).await?;
         let secrets = SIZES.map(|(name, size)| (name, vec![0xa5; size]));
-        let out = self.serve(&daemon.connect().await?, "opens", &secrets).await?;
-        wait("the tmpfs comparison", || written(&out).contains("done")).await?;
-        for line in written(&out).lines().filter(|line| *line != "done") {
-            let figures: Vec<f64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
-            let [size, threads, ours, theirs] = figures[..] else {
+        let out_dir = self.serve(&daemon.connect().await?, "opens", &secrets).await?;
+        wait("the tmpfs comparison", || written(&out_dir).contains("done")).await?;
+        for line in written(&out_dir).lines().filter(|line| *line != "done") {
+            let numbers: Vec<f64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
+            let [size, threads, coffer_ns, tmpfs_ns] = numbers[..] else {
                 return Err("cannot parse the reader's output".into());
             };
-            let what = format!("open, read and close {size} B, {threads} threads");
-            for (figure, unit) in [(ours / 1e3, "us"), (ours / theirs, "x tmpfs")] {
+            let label = format!("open, read and close {size} B, {threads} threads");
+            for (value, unit) in [(coffer_ns / 1e3, "us"), (coffer_ns / tmpfs_ns, "x tmpfs")] {
                 table.row(vec![
-                    json!(what),
-                    json!(figure),
+                    json!(label),
+                    json!(value),
                     json!(null),
                     json!(null),
                     json!(null),
@@ -253,27 +253,27 @@ impl<'a> Bench<'a> {
     /// Measures how long a reader stalls when its daemon is killed.
     async fn takeover(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::init_supervised(&self.cofferd, &self.args.dir).await?;
-        let out = self
+        let out_dir = self
             .serve(&daemon.connect().await?, "gaps", &[(ROTATED_SECRET, b"0".to_vec())])
             .await?;
         wait("the reader to start", || {
-            fs::read_dir(&out).is_ok_and(|mut files| files.next().is_some())
+            fs::read_dir(&out_dir).is_ok_and(|mut files| files.next().is_some())
         })
         .await?;
         let mut latencies = Latencies::default();
         for _ in 0..self.args.kills {
             sleep(Duration::from_millis(1_500)).await;
-            let before = written(&out).lines().count();
+            let before = written(&out_dir).lines().count();
             let child = daemon.child().ok_or("the supervisor has no running daemon")?;
             kill_process(child, Signal::KILL)?;
-            wait("the reader to report a stall", || written(&out).lines().count() > before).await?;
+            wait("the reader to report a stall", || written(&out_dir).lines().count() > before).await?;
             sleep(Duration::from_millis(200)).await;
-            let written = written(&out);
-            if written.contains("failed") {
-                return Err(format!("a read failed: {written}").into());
+            let output = written(&out_dir);
+            if output.contains("failed") {
+                return Err(format!("a read failed: {output}").into());
             }
-            let waits = written.lines().skip(before).filter_map(|line| line.parse::<u64>().ok());
-            latencies.push(Duration::from_micros(waits.max().unwrap_or(0)));
+            let stalls = output.lines().skip(before).filter_map(|line| line.parse::<u64>().ok());
+            latencies.push(Duration::from_micros(stalls.max().unwrap_or(0)));
         }
         row(table, "read stall when the daemon is killed", latencies);
         Ok(())
@@ -283,23 +283,23 @@ impl<'a> Bench<'a> {
     async fn rotation(&self, table: &mut Table) -> Result<(), Failure> {
         let managers = Daemon::cluster(&self.cofferd, &self.args.dir, 3).await?;
         let wire = managers[0].connect().await?;
-        let out = self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
-        wait("all tasks to start", || written(&out).lines().count() == managers.len()).await?;
+        let out_dir = self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
+        wait("all tasks to start", || written(&out_dir).lines().count() == managers.len()).await?;
         let (acknowledged, sent) = self.rotate(&wire).await?;
         let expected = managers.len() * (sent.len() + 1);
-        wait("all tasks to see the new value", || written(&out).lines().count() >= expected)
+        wait("all tasks to see the new value", || written(&out_dir).lines().count() >= expected)
             .await
             .ok();
-        let read = |text: &String| -> Vec<Observation> {
-            let seen = |line: &str| {
-                let (value, at) = line.split_once(' ')?;
-                Some((value.parse().ok()?, at.parse().ok()?))
+        let parse_output = |text: &String| -> Vec<Observation> {
+            let parse_line = |line: &str| {
+                let (value, time_ns) = line.split_once(' ')?;
+                Some((value.parse().ok()?, time_ns.parse().ok()?))
             };
-            text.lines().filter_map(seen).collect()
+            text.lines().filter_map(parse_line).collect()
         };
-        let seen: Vec<_> = texts(&out).iter().map(read).collect();
+        let observations: Vec<_> = texts(&out_dir).iter().map(parse_output).collect();
         row(table, "rotation acknowledged", acknowledged);
-        row(table, "rotation seen by three tasks on three nodes", last(&seen, &sent)?);
+        row(table, "rotation seen by three tasks on three nodes", last(&observations, &sent)?);
         Ok(())
     }
 
@@ -310,10 +310,10 @@ impl<'a> Bench<'a> {
         let mut swarm = SwarmClient::new(wire.clone());
         let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
         let roots = swarm.inspect(InspectSwarmRequest {}).await?.into_inner().root_certificate;
-        let (sender, mut seen) = mpsc::unbounded_channel();
+        let (sender, mut receiver) = mpsc::unbounded_channel();
         for (number, manager) in (0..self.args.agents).zip(managers.iter().cycle()) {
             let sender = sender.clone();
-            let live = delivery_workers::run_worker(
+            let worker = delivery_workers::run_worker(
                 manager.addr(),
                 token.clone(),
                 roots.clone(),
@@ -321,7 +321,7 @@ impl<'a> Bench<'a> {
                 sender,
             );
             tokio::spawn(async move {
-                if let Err(error) = live.await {
+                if let Err(error) = worker.await {
                     eprintln!("a worker failed: {error}");
                 }
             });
@@ -329,19 +329,19 @@ impl<'a> Bench<'a> {
         }
         self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
         for _ in 0..self.args.agents {
-            tokio::time::timeout(Duration::from_secs(60), seen.recv()).await?;
+            tokio::time::timeout(Duration::from_secs(60), receiver.recv()).await?;
         }
         let (_, sent) = self.rotate(&wire).await?;
-        let mut all = vec![Vec::new(); self.args.agents];
-        let mut behind = self.args.agents;
-        while behind > 0 {
-            let next = tokio::time::timeout(Duration::from_secs(20), seen.recv()).await;
-            let Ok(Some((number, next))) = next else { break };
-            behind -= usize::from(next.0 == sent.len());
-            all[number].push(next);
+        let mut observations = vec![Vec::new(); self.args.agents];
+        let mut pending = self.args.agents;
+        while pending > 0 {
+            let next = tokio::time::timeout(Duration::from_secs(20), receiver.recv()).await;
+            let Ok(Some((number, observation))) = next else { break };
+            pending -= usize::from(observation.0 == sent.len());
+            observations[number].push(observation);
         }
-        let what = format!("rotation seen by all {} workers", self.args.agents);
-        row(table, &what, last(&all, &sent)?);
+        let label = format!("rotation seen by all {} workers", self.args.agents);
+        row(table, &label, last(&observations, &sent)?);
         Ok(())
     }
 
@@ -352,7 +352,7 @@ impl<'a> Bench<'a> {
         let mut sent = Vec::new();
         for number in 1..=self.args.rotations {
             let start = Instant::now();
-            let at = now_ns();
+            let time_ns = now_ns();
             let version = NewVersion {
                 reference: ROTATED_SECRET.to_owned(),
                 value: number.to_string().into_bytes(),
@@ -361,7 +361,7 @@ impl<'a> Bench<'a> {
             let request = RotateSecretsRequest { versions: vec![version], ..Default::default() };
             client.rotate(request).await?;
             latencies.push(start.elapsed());
-            sent.push((number, at));
+            sent.push((number, time_ns));
             // Pause so that rotations do not overlap. With many workers, one rotation can take
             // several hundred milliseconds.
             sleep(Duration::from_millis(if self.args.agents > 0 { 700 } else { 100 })).await;
@@ -371,35 +371,35 @@ impl<'a> Bench<'a> {
 }
 
 /// Returns the time from each request until every reader had seen that value or a later one.
-fn last(seen: &[Vec<Observation>], sent: &[Observation]) -> Result<Latencies, Failure> {
+fn last(observations: &[Vec<Observation>], sent: &[Observation]) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::default();
-    for (value, asked) in sent {
-        let first =
-            |one: &Vec<Observation>| one.iter().find(|(seen, _)| seen >= value).map(|(_, at)| *at);
-        let ends: Option<Vec<u128>> = seen.iter().map(first).collect();
+    for (value, sent_ns) in sent {
+        let first_seen =
+            |reader: &Vec<Observation>| reader.iter().find(|(observed, _)| observed >= value).map(|(_, time_ns)| *time_ns);
+        let ends: Option<Vec<u128>> = observations.iter().map(first_seen).collect();
         let end = ends
             .and_then(|ends| ends.into_iter().max())
             .ok_or("a rotation did not reach every reader")?;
-        latencies.push(Duration::from_nanos(end.saturating_sub(*asked).try_into()?));
+        latencies.push(Duration::from_nanos(end.saturating_sub(*sent_ns).try_into()?));
     }
     Ok(latencies)
 }
 
 /// Returns each task's output from a directory.
-fn texts(out: &Path) -> Vec<String> {
-    let files = fs::read_dir(out).into_iter().flatten().flatten();
+fn texts(out_dir: &Path) -> Vec<String> {
+    let files = fs::read_dir(out_dir).into_iter().flatten().flatten();
     files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
 }
 
-fn written(out: &Path) -> String {
-    texts(out).concat()
+fn written(out_dir: &Path) -> String {
+    texts(out_dir).concat()
 }
 
-async fn wait(what: &str, mut is_there: impl FnMut() -> bool) -> Result<(), Failure> {
+async fn wait(description: &str, mut is_ready: impl FnMut() -> bool) -> Result<(), Failure> {
     let start = Instant::now();
-    while !is_there() {
+    while !is_ready() {
         if start.elapsed() > Duration::from_secs(60) {
-            return Err(format!("timed out waiting for {what}").into());
+            return Err(format!("timed out waiting for {description}").into());
         }
         sleep(Duration::from_millis(20)).await;
     }

@@ -64,20 +64,20 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
         true => None,
         false => Some(Etcd::start(&args.etcd, &dir, args.servers).await?),
     };
-    let mut ours = Vec::new();
-    let mut theirs = Vec::new();
+    let mut coffer_gaps = Vec::new();
+    let mut etcd_gaps = Vec::new();
     for round in 0..args.rounds {
-        ours.push(change(args, &mut managers, round).await?);
+        coffer_gaps.push(change(args, &mut managers, round).await?);
         if let Some(etcd) = &mut etcd {
-            theirs.push(change(args, etcd, round).await?);
+            etcd_gaps.push(change(args, etcd, round).await?);
         }
         eprint!("\rround {} of {}", round + 1, args.rounds);
     }
     eprintln!();
     let mut table = Table::new(&["system", "failovers", "best (ms)", "median (ms)", "worst (ms)"]);
-    row(&mut table, "coffer", &ours);
+    row(&mut table, "coffer", &coffer_gaps);
     if etcd.is_some() {
-        row(&mut table, "etcd TLS", &theirs);
+        row(&mut table, "etcd TLS", &etcd_gaps);
     }
     table.print(args.json);
     Ok(())
@@ -92,10 +92,10 @@ async fn change<O: FailoverCluster>(
     let leader = failover::leader(nodes).await?;
     let writers = probes::start(nodes, leader, args.clients, round).await?;
     let signal = if args.planned { Signal::TERM } else { Signal::KILL };
-    let at = writers.settled().await?;
+    let stopped_at = writers.settled().await?;
     nodes.stop(leader, signal)?;
     let gap =
-        if args.planned { writers.longest_gap(at).await? } else { writers.first_after(at).await? };
+        if args.planned { writers.longest_gap(stopped_at).await? } else { writers.first_after(stopped_at).await? };
     drop(writers);
     nodes.start_again(leader).await?;
     probes::all_serve(nodes, round).await?;

@@ -71,10 +71,10 @@ impl Measurement {
         median(self.0.iter().copied())
     }
 
-    fn row(&self, what: &str, besides: Option<&Self>) -> Vec<Value> {
-        let ratio = |ours: f64, other: fn(&Self) -> f64| besides.map(|cell| ours / other(cell));
+    fn row(&self, label: &str, baseline: Option<&Self>) -> Vec<Value> {
+        let ratio = |rate: f64, statistic: fn(&Self) -> f64| baseline.map(|baseline| rate / statistic(baseline));
         vec![
-            json!(what),
+            json!(label),
             json!(self.best()),
             json!(self.median()),
             json!(ratio(self.best(), Self::best)),
@@ -94,60 +94,60 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
     ];
     let mut table = Table::new(&headings);
 
-    let [mut ours, mut opened, mut bare] = [const { Measurement(Vec::new()) }; 3];
+    let [mut coffer, mut with_parsing, mut bare] = [const { Measurement(Vec::new()) }; 3];
     for _ in 0..args.rounds {
-        let signed = tokio::task::spawn_blocking(move || signing::measure(secs)).await??;
-        ours.0.push(signed.certificates);
-        opened.0.push(signed.opened);
-        bare.0.push(signed.bare);
+        let rates = tokio::task::spawn_blocking(move || signing::measure(secs)).await??;
+        coffer.0.push(rates.certificates);
+        with_parsing.0.push(rates.opened);
+        bare.0.push(rates.bare);
     }
-    table.row(ours.row("sign a CSR, one thread", Some(&bare)));
-    table.row(opened.row("sign a CSR, parsing the root key each time", Some(&bare)));
+    table.row(coffer.row("sign a CSR, one thread", Some(&bare)));
+    table.row(with_parsing.row("sign a CSR, parsing the root key each time", Some(&bare)));
     table.row(bare.row("baseline: one verification and one signature", None));
 
     let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
     let managers = Daemon::cluster(&program, &args.dir, args.servers).await?;
-    let joined = nodes::join(&managers, args.nodes).await?;
+    let fleet = nodes::join(&managers, args.nodes).await?;
     let mut issued = Measurement::default();
-    let mut used = Vec::new();
+    let mut cpu_us = Vec::new();
     for _ in 0..args.rounds {
         let fresh = nodes::join(&managers, args.nodes).await?;
         let start = Instant::now();
         let meter = machine::Meter::start(&managers.iter().map(Daemon::pid).collect::<Vec<_>>());
         let renewed = nodes::renew(&fresh, secs).await?;
         issued.0.push(renewed as f64 / start.elapsed().as_secs_f64());
-        let servers: Duration = meter.used().servers.iter().sum();
-        used.push(servers.as_secs_f64() * 1e6 / (renewed as f64).max(1.0));
+        let server_cpu: Duration = meter.used().servers.iter().sum();
+        cpu_us.push(server_cpu.as_secs_f64() * 1e6 / (renewed as f64).max(1.0));
     }
-    let what = format!("certificate renewals, {} managers, {} nodes", args.servers, args.nodes);
-    table.row(issued.row(&what, None));
+    let label = format!("certificate renewals, {} managers, {} nodes", args.servers, args.nodes);
+    table.row(issued.row(&label, None));
     table.row(vec![
         json!("total manager CPU per certificate (us)"),
         json!(null),
-        json!(median(used)),
+        json!(median(cpu_us)),
         json!(null),
         json!(null),
     ]);
-    let mut join = joined.joins;
-    let [middle, slowest] = join.percentiles([0.5, 1.0]);
+    let mut join_latencies = fleet.joins;
+    let [median_us, max_us] = join_latencies.percentiles([0.5, 1.0]);
     table.row(vec![
         json!("join latency (ms): median, maximum"),
-        json!(middle / 1e3),
-        json!(slowest / 1e3),
+        json!(median_us / 1e3),
+        json!(max_us / 1e3),
         json!(null),
         json!(null),
     ]);
 
-    let [mut ours, mut bare] = [Measurement::default(), Measurement::default()];
-    let client: &Client = &joined.nodes[0].client;
+    let [mut coffer, mut bare] = [Measurement::default(), Measurement::default()];
+    let client: &Client = &fleet.nodes[0].client;
     let bare_server = handshakes::PlainTlsServer::start(&args.dir)?;
     for _ in 0..args.rounds {
-        let shaken = |client, addr| handshakes::count(client, addr, args.nodes, secs);
-        ours.0.push(shaken(client, managers[0].addr()).await? / secs.as_secs_f64());
-        let other = shaken(&bare_server.client, bare_server.addr.clone()).await?;
-        bare.0.push(other / secs.as_secs_f64());
+        let count_handshakes = |client, addr| handshakes::count(client, addr, args.nodes, secs);
+        coffer.0.push(count_handshakes(client, managers[0].addr()).await? / secs.as_secs_f64());
+        let bare_count = count_handshakes(&bare_server.client, bare_server.addr.clone()).await?;
+        bare.0.push(bare_count / secs.as_secs_f64());
     }
-    table.row(ours.row("mutual TLS handshakes", Some(&bare)));
+    table.row(coffer.row("mutual TLS handshakes", Some(&bare)));
     table.row(bare.row("baseline: mutual TLS handshakes with plain rustls", None));
     Ok(table)
 }

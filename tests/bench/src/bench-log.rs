@@ -59,9 +59,9 @@ struct Measurement {
 }
 
 impl Measurement {
-    fn of(mut latencies: Latencies, took: Duration, meter: &Meter) -> Self {
+    fn of(mut latencies: Latencies, elapsed: Duration, meter: &Meter) -> Self {
         Self {
-            per_second: latencies.count() as f64 / took.as_secs_f64(),
+            per_second: latencies.count() as f64 / elapsed.as_secs_f64(),
             latencies: latencies.percentiles([0.5, 0.99]),
             other_cpu: meter.used().other_cpu,
         }
@@ -74,23 +74,23 @@ fn main() -> Result<(), Box<dyn Error>> {
         .worker_threads(args.threads)
         .enable_all()
         .build()?;
-    let home = args.dir.join(format!("coffer-bench-{}-log", std::process::id()));
-    std::fs::create_dir(&home)?;
-    let measured = measure(&args, &runtime, &home);
-    std::fs::remove_dir_all(&home)?;
-    measured?.print(args.json);
+    let dir = args.dir.join(format!("coffer-bench-{}-log", std::process::id()));
+    std::fs::create_dir(&dir)?;
+    let table = measure(&args, &runtime, &dir);
+    std::fs::remove_dir_all(&dir)?;
+    table?.print(args.json);
     Ok(())
 }
 
-fn measure(args: &Args, runtime: &Runtime, home: &Path) -> Result<Table, Box<dyn Error>> {
-    let bare_file = zeroed(&home.join("bare"))?;
-    let mut bare = Vec::new();
-    let mut cells: Vec<Vec<Measurement>> = args.callers.iter().map(|_| Vec::new()).collect();
+fn measure(args: &Args, runtime: &Runtime, dir: &Path) -> Result<Table, Box<dyn Error>> {
+    let baseline_file = zeroed(&dir.join("bare"))?;
+    let mut baseline = Vec::new();
+    let mut results: Vec<Vec<Measurement>> = args.callers.iter().map(|_| Vec::new()).collect();
     let secs = Duration::from_secs_f64(args.secs);
     for _ in 0..args.rounds {
-        for (callers, cells) in args.callers.iter().zip(&mut cells) {
-            bare.push(measure_baseline(&bare_file, args.size, secs)?);
-            cells.push(measure_log(runtime, home, *callers, args.size, secs)?);
+        for (callers, rounds) in args.callers.iter().zip(&mut results) {
+            baseline.push(measure_baseline(&baseline_file, args.size, secs)?);
+            rounds.push(measure_log(runtime, dir, *callers, args.size, secs)?);
         }
     }
     let headings = [
@@ -105,33 +105,33 @@ fn measure(args: &Args, runtime: &Runtime, home: &Path) -> Result<Table, Box<dyn
         "other CPU (%)",
     ];
     let mut table = Table::new(&headings);
-    let base = (best(&bare).per_second, median(bare.iter().map(|cell| cell.per_second)));
-    add(&mut table, "baseline: write and flush", 1, &bare, base);
-    for (callers, cells) in args.callers.iter().zip(&cells) {
-        add(&mut table, "log append", *callers, cells, base);
+    let baseline_rates = (best(&baseline).per_second, median(baseline.iter().map(|round| round.per_second)));
+    add(&mut table, "baseline: write and flush", 1, &baseline, baseline_rates);
+    for (callers, rounds) in args.callers.iter().zip(&results) {
+        add(&mut table, "log append", *callers, rounds, baseline_rates);
     }
     Ok(table)
 }
 
-fn best(cells: &[Measurement]) -> &Measurement {
+fn best(rounds: &[Measurement]) -> &Measurement {
     let by_rate = |a: &&Measurement, b: &&Measurement| a.per_second.total_cmp(&b.per_second);
-    cells.iter().max_by(by_rate).expect("at least one round has run")
+    rounds.iter().max_by(by_rate).expect("at least one round has run")
 }
 
-fn add(table: &mut Table, what: &str, callers: usize, cells: &[Measurement], base: (f64, f64)) {
-    let best = best(cells);
-    let middle = median(cells.iter().map(|cell| cell.per_second));
-    let other_cpu = median(cells.iter().map(|cell| cell.other_cpu)) * 100.0;
+fn add(table: &mut Table, label: &str, callers: usize, rounds: &[Measurement], baseline_rates: (f64, f64)) {
+    let best = best(rounds);
+    let median_rate = median(rounds.iter().map(|round| round.per_second));
+    let other_cpu = median(rounds.iter().map(|round| round.other_cpu)) * 100.0;
     let [p50, p99] = best.latencies;
     table.row(vec![
-        json!(what),
+        json!(label),
         json!(callers),
         json!(best.per_second.round()),
-        json!(middle.round()),
+        json!(median_rate.round()),
         json!(p50),
         json!(p99),
-        json!(best.per_second / base.0),
-        json!(middle / base.1),
+        json!(best.per_second / baseline_rates.0),
+        json!(median_rate / baseline_rates.1),
         json!(other_cpu),
     ]);
 }
@@ -155,10 +155,10 @@ fn measure_baseline(file: &File, size: usize, secs: Duration) -> std::io::Result
     let start = Instant::now();
     let mut offset = 0;
     while start.elapsed() < secs {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         file.write_all_at(&record, offset)?;
         file.sync_data()?;
-        latencies.push(asked.elapsed());
+        latencies.push(sent_at.elapsed());
         offset = (offset + step) % (BASELINE_BYTES - step);
     }
     Ok(Measurement::of(latencies, start.elapsed(), &meter))
@@ -172,33 +172,33 @@ struct Tail {
 
 fn measure_log(
     runtime: &Runtime,
-    home: &Path,
+    dir: &Path,
     callers: usize,
     size: usize,
     secs: Duration,
 ) -> Result<Measurement, Box<dyn Error>> {
-    let path = home.join("log");
+    let path = dir.join("log");
     std::fs::create_dir(&path)?;
     let disk_key = DiskKey::filled(entropy::fill)?;
     let key = LogKey { context: b"bench".to_vec(), disk_key: Arc::new(disk_key) };
-    let fault = Box::new(|fault: log::Fault| {
+    let on_fault = Box::new(|fault: log::Fault| {
         let cause = fault.source().map_or_else(String::new, ToString::to_string);
         eprintln!("{fault}: {cause}");
         std::process::exit(1);
     });
-    let folder = Arc::new(RealFolder::open(&path)?);
+    let log_dir = Arc::new(RealFolder::open(&path)?);
     let salts = Box::new(entropy::random::<32>);
-    let (_, writer) = log::open(folder, key, log::Options::default(), salts, fault)?;
+    let (_, writer) = log::open(log_dir, key, log::Options::default(), salts, on_fault)?;
     let tail = Arc::new(Mutex::new(Tail { writer, next: 1 }));
     // Warm up until segments are being recycled.
     runtime.block_on(all(&tail, callers, size, secs.div_f64(4.0)));
     let meter = Meter::start(&[]);
     let start = Instant::now();
     let latencies = runtime.block_on(all(&tail, callers, size, secs));
-    let cell = Measurement::of(latencies, start.elapsed(), &meter);
+    let measurement = Measurement::of(latencies, start.elapsed(), &meter);
     drop(tail);
     std::fs::remove_dir_all(&path)?;
-    Ok(cell)
+    Ok(measurement)
 }
 
 /// Runs all callers concurrently, each with one record in flight.
@@ -217,27 +217,27 @@ async fn caller(tail: Arc<Mutex<Tail>>, size: usize, end: Instant) -> Latencies 
     let payload = vec![0xa5; size];
     let mut latencies = Latencies::default();
     loop {
-        let asked = Instant::now();
-        if asked >= end {
+        let sent_at = Instant::now();
+        if sent_at >= end {
             return latencies;
         }
         let (sender, flushed) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |result: std::io::Result<()>| {
+        let on_done = Box::new(move |result: std::io::Result<()>| {
             sender.send(result.is_ok()).ok();
         });
         let payload = payload.clone();
         {
             let mut tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
             let index = tail.next;
-            let at = |index| Position { term: 1, node: 1, index };
-            let mut records = vec![Record::Entry(at(index), payload)];
+            let position_at = |index| Position { term: 1, node: 1, index };
+            let mut records = vec![Record::Entry(position_at(index), payload)];
             if index.is_multiple_of(KEPT) && index > KEPT {
-                records.push(Record::Purge(at(index - KEPT)));
+                records.push(Record::Purge(position_at(index - KEPT)));
             }
             tail.next += 1;
-            tail.writer.submit(Submission { records, done: Some(done) });
+            tail.writer.submit(Submission { records, done: Some(on_done) });
         }
         assert!(flushed.await.unwrap_or(false), "the log failed");
-        latencies.push(asked.elapsed());
+        latencies.push(sent_at.elapsed());
     }
 }

@@ -72,22 +72,22 @@ async fn main() -> Result<()> {
         "target",
     ]);
     for _ in 0..args.rounds {
-        let job = |n: usize| Job {
+        let new_job = |n: usize| Job {
             addr: managers[n % 3].api_addr(),
             jwts: Arc::clone(&jwts),
             next: n * 31,
         };
-        let jobs = (0..args.clients).map(job).collect();
-        let cell = load(jobs, Duration::from_secs_f64(args.secs), &pids, &[]).await?;
-        let figures = [
-            cell.per_second,
-            cell.latencies[0],
-            cell.latencies[1],
-            cell.server_us,
-            cell.other_cpu * 100.0,
+        let jobs = (0..args.clients).map(new_job).collect();
+        let measurement = load(jobs, Duration::from_secs_f64(args.secs), &pids, &[]).await?;
+        let values = [
+            measurement.per_second,
+            measurement.latencies[0],
+            measurement.latencies[1],
+            measurement.server_us,
+            measurement.other_cpu * 100.0,
         ];
         table.row(
-            figures.into_iter().map(|figure| json!(figure)).chain([json!("1000/s")]).collect(),
+            values.into_iter().map(|value| json!(value)).chain([json!("1000/s")]).collect(),
         );
     }
     table.print(args.json);
@@ -96,12 +96,12 @@ async fn main() -> Result<()> {
 
 /// Registers the issuer and the pipelines, and returns one JWT per pipeline.
 async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
-    let made = Command::new("openssl")
+    let output = Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA"])
         .stderr(Stdio::null())
         .output()?;
     let key =
-        KeyPair::from_pkcs8(PrivatePkcs8KeyDer::from_pem_slice(&made.stdout)?.secret_pkcs8_der())
+        KeyPair::from_pkcs8(PrivatePkcs8KeyDer::from_pem_slice(&output.stdout)?.secret_pkcs8_der())
             .map_err(|error| error.to_string())?;
     let PublicKeyComponents::<Vec<u8>> { n, e } = key.public().into();
     let keys =
@@ -124,13 +124,13 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
     for id in 0..pipelines {
         let method =
             Some(Method::Jwt(format!("jwt github repository_id={id} environment=production")));
-        let added = access.add_login(v1::AddLoginRequest {
+        let response = access.add_login(v1::AddLoginRequest {
             name: format!("ci-{id}"),
             method,
             ..Default::default()
         });
         let mut claims = json!({
-            "iss": ISSUER, "aud": added.await?.into_inner().audience, "iat": now, "exp": now + 86_400,
+            "iss": ISSUER, "aud": response.await?.into_inner().audience, "iat": now, "exp": now + 86_400,
             "sub": format!("repo:shop/{id}:environment:production"), "jti": format!("{id:036}"),
             "repository_id": id.to_string(), "environment": "production",
         });

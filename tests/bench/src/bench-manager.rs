@@ -101,8 +101,8 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
         return memory(args, &cofferd, &dir, values).await;
     }
     let program = (args.batch == 1 && !args.alone).then_some(&args.etcd);
-    let of = |clients: &usize| Measurements { clients: *clients, coffer: vec![], etcd: vec![] };
-    let mut cells: Vec<Measurements> = args.clients.iter().map(of).collect();
+    let new_results = |clients: &usize| Measurements { clients: *clients, coffer: vec![], etcd: vec![] };
+    let mut results: Vec<Measurements> = args.clients.iter().map(new_results).collect();
     for round in 0..args.rounds {
         let (managers, session) = if args.remote {
             let managers = Daemon::cluster_with_api(&cofferd, &dir, args.servers).await?;
@@ -116,21 +116,21 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
             Some(program) => Some(Etcd::start(program, &dir, args.servers).await?),
             None => None,
         };
-        let ours = |clients| ours(args, &managers, session.as_ref(), etcd.as_ref(), clients);
-        for cells in &mut cells {
+        let measure_coffer = |clients| ours(args, &managers, session.as_ref(), etcd.as_ref(), clients);
+        for measurements in &mut results {
             // Alternate which of the two systems is measured first.
             if round % 2 == 0 {
-                cells.coffer.push(ours(cells.clients).await?);
+                measurements.coffer.push(measure_coffer(measurements.clients).await?);
             }
             if let Some(etcd) = &etcd {
-                cells.etcd.push(theirs(args, etcd, &managers, cells.clients).await?);
+                measurements.etcd.push(theirs(args, etcd, &managers, measurements.clients).await?);
             }
             if round % 2 == 1 {
-                cells.coffer.push(ours(cells.clients).await?);
+                measurements.coffer.push(measure_coffer(measurements.clients).await?);
             }
         }
     }
-    table(args, &cells).print(args.json);
+    table(args, &results).print(args.json);
     Ok(())
 }
 
@@ -144,35 +144,35 @@ async fn memory(
 ) -> Result<(), Box<dyn Error>> {
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let etcd = Etcd::start(&args.etcd, dir, args.servers).await?;
-    let mib = |pids: Vec<u32>| {
+    let median_mib = |pids: Vec<u32>| {
         median(pids.into_iter().map(|pid| machine::memory(pid, "RssAnon") as f64 / 1_048_576.0))
     };
     let mut table = Table::new(&["system", "empty (MiB)", "filled (MiB)"]);
-    let empty = mib(pids(&managers));
+    let empty_mib = median_mib(pids(&managers));
     let wire = managers[0].connect().await?;
     fill(values, |prefix| Creator::new(wire.clone(), prefix, 1, args.size)).await?;
-    table.row(vec![json!("coffer"), json!(empty), json!(mib(pids(&managers)))]);
-    let empty = mib(etcd.pids());
+    table.row(vec![json!("coffer"), json!(empty_mib), json!(median_mib(pids(&managers)))]);
+    let empty_mib = median_mib(etcd.pids());
     let wire = etcd.connect().await?;
     fill(values, |prefix| Putter::new(wire.clone(), prefix, args.size)).await?;
-    table.row(vec![json!("etcd TLS"), json!(empty), json!(mib(etcd.pids()))]);
+    table.row(vec![json!("etcd TLS"), json!(empty_mib), json!(median_mib(etcd.pids()))]);
     table.print(args.json);
     Ok(())
 }
 
 async fn fill<C: Client>(values: usize, writer: impl Fn(String) -> C) -> Result<(), Status> {
     const WRITERS: usize = 64;
-    let mut writing = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for number in 0..WRITERS {
         let mut writer = writer(format!("m{number}"));
-        writing.spawn(async move {
+        tasks.spawn(async move {
             for _ in (number..values).step_by(WRITERS) {
                 writer.ask().await?;
             }
             Ok(())
         });
     }
-    writing.join_all().await.into_iter().collect()
+    tasks.join_all().await.into_iter().collect()
 }
 
 /// The name of the value that the read benchmarks fetch.
@@ -186,40 +186,40 @@ async fn ours(
     args: &Args,
     managers: &[Daemon],
     session: Option<&Session>,
-    idle: Option<&Etcd>,
+    idle_etcd: Option<&Etcd>,
     clients: usize,
 ) -> Result<Measurement, Box<dyn Error>> {
-    let asked = usize::from(args.what == Workload::ReadFollower && managers.len() > 1);
+    let target = usize::from(args.what == Workload::ReadFollower && managers.len() > 1);
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
         channels.push(match session {
-            Some(session) => session.connect(&managers[asked].api_addr()).await?,
-            None => managers[asked].connect().await?,
+            Some(session) => session.connect(&managers[target].api_addr()).await?,
+            None => managers[target].connect().await?,
         });
     }
     let channel = |number: usize| channels[number % channels.len()].clone();
-    let idle = idle.map_or_else(Vec::new, Etcd::pids);
+    let idle_pids = idle_etcd.map_or_else(Vec::new, Etcd::pids);
     let secs = Duration::from_secs_f64(args.secs);
-    let own = pids(managers);
+    let server_pids = pids(managers);
     Ok(if args.what == Workload::Create {
         let client = |number: usize| {
             let prefix = format!("c{clients}-{number}");
             Creator::new(channel(number), prefix, args.batch, args.size)
         };
-        load((0..clients).map(client).collect(), secs, &own, &idle).await?
+        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     } else {
         let client = |number: usize| Reader::new(channel(number), READ);
-        load((0..clients).map(client).collect(), secs, &own, &idle).await?
+        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     })
 }
 
 async fn theirs(
     args: &Args,
     etcd: &Etcd,
-    idle: &[Daemon],
+    idle_managers: &[Daemon],
     clients: usize,
 ) -> Result<Measurement, Box<dyn Error>> {
-    let to_follower = args.what == Workload::ReadFollower && idle.len() > 1;
+    let to_follower = args.what == Workload::ReadFollower && idle_managers.len() > 1;
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
         channels.push(match to_follower {
@@ -229,21 +229,21 @@ async fn theirs(
     }
     let channel = |number: usize| channels[number % channels.len()].clone();
     let secs = Duration::from_secs_f64(args.secs);
-    let own = etcd.pids();
-    let idle = pids(idle);
+    let server_pids = etcd.pids();
+    let idle_pids = pids(idle_managers);
     Ok(if args.what == Workload::Create {
         let client =
             |number: usize| Putter::new(channel(number), format!("c{clients}-{number}"), args.size);
-        load((0..clients).map(client).collect(), secs, &own, &idle).await?
+        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     } else {
         Putter::new(channel(0), READ.to_owned(), args.size).put().await?;
         let key = format!("{READ}-0");
         let client = |number: usize| Getter::new(channel(number), &key);
-        load((0..clients).map(client).collect(), secs, &own, &idle).await?
+        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     })
 }
 
-fn table(args: &Args, cells: &[Measurements]) -> Table {
+fn table(args: &Args, results: &[Measurements]) -> Table {
     let headings = [
         "system",
         "clients",
@@ -258,8 +258,8 @@ fn table(args: &Args, cells: &[Measurements]) -> Table {
         "other CPU (%)",
     ];
     let mut table = Table::new(&headings);
-    for cells in cells {
-        let Measurements { clients, coffer, etcd } = cells;
+    for measurements in results {
+        let Measurements { clients, coffer, etcd } = measurements;
         let ratios = (!etcd.is_empty()).then(|| ratios(coffer, etcd));
         table.row(row("coffer", *clients, args.batch, coffer, ratios));
         if !etcd.is_empty() {
@@ -271,36 +271,36 @@ fn table(args: &Args, cells: &[Measurements]) -> Table {
 
 /// Returns the ratio of the best results, and the median of the per-round ratios.
 fn ratios(coffer: &[Measurement], etcd: &[Measurement]) -> [f64; 2] {
-    let rounds = coffer.iter().zip(etcd).map(|(ours, theirs)| ours.per_second / theirs.per_second);
+    let rounds = coffer.iter().zip(etcd).map(|(coffer, etcd)| coffer.per_second / etcd.per_second);
     [best(coffer).per_second / best(etcd).per_second, median(rounds)]
 }
 
-fn best(cells: &[Measurement]) -> &Measurement {
+fn best(rounds: &[Measurement]) -> &Measurement {
     let by_rate = |a: &&Measurement, b: &&Measurement| a.per_second.total_cmp(&b.per_second);
-    cells.iter().max_by(by_rate).expect("at least one round has run")
+    rounds.iter().max_by(by_rate).expect("at least one round has run")
 }
 
 fn row(
     server: &str,
     clients: usize,
     batch: usize,
-    cells: &[Measurement],
+    rounds: &[Measurement],
     ratios: Option<[f64; 2]>,
 ) -> Vec<Value> {
-    let each = batch as f64;
-    let best = best(cells);
-    let middle = median(cells.iter().map(|cell| cell.per_second));
-    let other_cpu = median(cells.iter().map(|cell| cell.other_cpu)) * 100.0;
+    let batch_size = batch as f64;
+    let best = best(rounds);
+    let median_rate = median(rounds.iter().map(|round| round.per_second));
+    let other_cpu = median(rounds.iter().map(|round| round.other_cpu)) * 100.0;
     let [p50, p99] = best.latencies;
     vec![
         json!(server),
         json!(clients),
         json!(batch),
-        json!((best.per_second * each).round()),
-        json!((middle * each).round()),
+        json!((best.per_second * batch_size).round()),
+        json!((median_rate * batch_size).round()),
         json!(p50 / 1e3),
         json!(p99 / 1e3),
-        json!(best.server_us / each),
+        json!(best.server_us / batch_size),
         json!(ratios.map(|[best, _]| best)),
         json!(ratios.map(|[_, median]| median)),
         json!(other_cpu),

@@ -56,36 +56,36 @@ fn main() -> Result<(), Failure> {
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     // Real nodes run on their own machines, so the simulated ones must not take CPU from the
     // managers.
-    let elsewhere = tokio::runtime::Builder::new_multi_thread()
+    let worker_runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .on_thread_start(|| {
             setpriority_process(None, 19).ok();
         })
         .enable_all()
         .build()?;
-    let table = runtime.block_on(measure(&args, elsewhere.handle()))?;
-    elsewhere.shutdown_background();
+    let table = runtime.block_on(measure(&args, worker_runtime.handle()))?;
+    worker_runtime.shutdown_background();
     table.print(args.json);
     Ok(())
 }
 
-async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
+async fn measure(args: &Args, worker_runtime: &Handle) -> Result<Table, Failure> {
     let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
     let managers = Daemon::cluster(&program, &args.dir, args.servers).await?;
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
     let roots = swarm.inspect(InspectSwarmRequest {}).await?.into_inner().root_certificate;
-    let (control, changed) = watch::channel(WorkerControl::default());
+    let (control, control_rx) = watch::channel(WorkerControl::default());
     let renewed = Arc::new(AtomicU64::new(0));
     for (_, manager) in (0..args.nodes).zip(managers.iter().cycle()) {
         let addr = manager.addr();
         let token = token.clone();
         let roots = roots.clone();
-        elsewhere.spawn(agents::run_worker(
+        worker_runtime.spawn(agents::run_worker(
             addr,
             token,
             roots,
-            changed.clone(),
+            control_rx.clone(),
             Arc::clone(&renewed),
         ));
         // Stagger the joins, because many would fail if all workers connected at once.
@@ -109,11 +109,11 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
         "p99 (ms)",
         "p99 vs. idle",
     ]);
-    let mut quiet_p99 = None;
-    let quiet = async { Ok(()) };
-    cell(&mut table, &mut quiet_p99, args, &managers, "idle", secs, quiet).await?;
-    let renewing = async {
-        control.send_modify(|wanted| wanted.renewals += 1);
+    let mut idle_p99 = None;
+    let idle = async { Ok(()) };
+    cell(&mut table, &mut idle_p99, args, &managers, "idle", secs, idle).await?;
+    let renewal = async {
+        control.send_modify(|state| state.renewals += 1);
         while renewed.load(Ordering::Relaxed) < args.nodes as u64 {
             sleep(Duration::from_millis(10)).await;
         }
@@ -121,47 +121,47 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
     };
     cell(
         &mut table,
-        &mut quiet_p99,
+        &mut idle_p99,
         args,
         &managers,
         "all nodes renewing certificates",
         Duration::ZERO,
-        renewing,
+        renewal,
     )
     .await?;
-    let mut rooting = RootsClient::new(managers[0].connect().await?);
-    let rotating = async {
-        rooting.rotate(RotateRootRequest::default()).await?;
-        while rooting.status(RootStatusRequest {}).await?.into_inner().rotation.is_some() {
+    let mut roots_client = RootsClient::new(managers[0].connect().await?);
+    let rotation = async {
+        roots_client.rotate(RotateRootRequest::default()).await?;
+        while roots_client.status(RootStatusRequest {}).await?.into_inner().rotation.is_some() {
             sleep(Duration::from_millis(50)).await;
         }
         Ok(())
     };
-    cell(&mut table, &mut quiet_p99, args, &managers, "root CA rotation", Duration::ZERO, rotating)
+    cell(&mut table, &mut idle_p99, args, &managers, "root CA rotation", Duration::ZERO, rotation)
         .await?;
     Ok(table)
 }
 
-/// Creates secrets until `event` has finished and at least `least` has passed, and adds the results
-/// to the table.
+/// Creates secrets until `event` has finished and at least `min_duration` has passed, and adds the
+/// results to the table.
 async fn cell(
     table: &mut Table,
-    quiet_p99: &mut Option<f64>,
+    idle_p99: &mut Option<f64>,
     args: &Args,
     managers: &[Daemon],
-    what: &str,
-    least: Duration,
+    label: &str,
+    min_duration: Duration,
     event: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
-    let (over, is_over) = watch::channel(false);
+    let (stop_tx, stop_rx) = watch::channel(false);
     let mut clients = Vec::new();
     for number in 0..args.clients {
-        let name = format!("{}-{number}", what.replace(' ', ""));
+        let name = format!("{}-{number}", label.replace(' ', ""));
         let mut creator = Creator::new(managers[0].connect().await?, name, 1, 1_024);
-        let is_over = is_over.clone();
+        let stop_rx = stop_rx.clone();
         clients.push(tokio::spawn(async move {
             let mut latencies = Latencies::default();
-            while !*is_over.borrow() {
+            while !*stop_rx.borrow() {
                 let start = Instant::now();
                 creator.create().await?;
                 latencies.push(start.elapsed());
@@ -171,19 +171,19 @@ async fn cell(
     }
     let start = Instant::now();
     event.await?;
-    sleep(least.saturating_sub(start.elapsed())).await;
-    over.send_replace(true);
-    let took = start.elapsed().as_secs_f64();
+    sleep(min_duration.saturating_sub(start.elapsed())).await;
+    stop_tx.send_replace(true);
+    let elapsed_secs = start.elapsed().as_secs_f64();
     let mut latencies = Latencies::default();
     for client in clients {
         latencies.merge(client.await??);
     }
     let count = latencies.count() as f64;
     let [p50, p99] = latencies.percentiles([0.5, 0.99]);
-    let ratio = quiet_p99.map(|quiet| p99 / quiet);
-    quiet_p99.get_or_insert(p99);
+    let ratio = idle_p99.map(|idle| p99 / idle);
+    idle_p99.get_or_insert(p99);
     let cells =
-        [json!(took), json!(count / took), json!(p50 / 1e3), json!(p99 / 1e3), json!(ratio)];
-    table.row([vec![json!(what)], cells.to_vec()].concat());
+        [json!(elapsed_secs), json!(count / elapsed_secs), json!(p50 / 1e3), json!(p99 / 1e3), json!(ratio)];
+    table.row([vec![json!(label)], cells.to_vec()].concat());
     Ok(())
 }

@@ -58,8 +58,8 @@ struct Args {
 struct Report(Table);
 
 impl Report {
-    fn add(&mut self, what: &str, figure: Value, unit: &str) {
-        self.0.row(vec![json!(what), figure, json!(unit)]);
+    fn add(&mut self, label: &str, value: Value, unit: &str) {
+        self.0.row(vec![json!(label), value, json!(unit)]);
     }
 }
 
@@ -70,13 +70,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(measure(&args, &mut report))?;
     drop(runtime);
-    let own = meter.used().own;
-    let applied = applying::measure(args.secrets, args.size)?;
+    let client_cpu = meter.used().own;
+    let timings = applying::measure(args.secrets, args.size)?;
     let ns = |time: Duration| json!(time.as_nanos());
-    report.add("State::apply of a create", ns(applied.alone), "ns");
-    report.add("State::apply, publishing a view every 16 entries", ns(applied.published), "ns");
-    report.add("longest snapshot pause", ns(applied.pause), "ns");
-    report.add("client CPU time", json!(own.as_secs_f64()), "s");
+    report.add("State::apply of a create", ns(timings.alone), "ns");
+    report.add("State::apply, publishing a view every 16 entries", ns(timings.published), "ns");
+    report.add("longest snapshot pause", ns(timings.pause), "ns");
+    report.add("client CPU time", json!(client_cpu.as_secs_f64()), "s");
     report.0.print(args.json);
     Ok(())
 }
@@ -94,45 +94,45 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
     tokio::time::sleep(SETTLE).await;
     memory(report, &manager, "idle after loading");
     pages(&manager, report).await?;
-    for (signal, what) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
-        let ended = Instant::now();
+    for (signal, signal_name) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
+        let stopping_at = Instant::now();
         manager.restart(signal)?;
         let started = Instant::now();
-        let first = list(&mut SecretsClient::new(manager.connect().await?)).await?;
-        assert!(first, "the secrets should survive a restart");
-        let name = format!("shutdown after {what}");
-        report.add(&name, json!((started - ended).as_secs_f64() * 1e3), "ms");
-        let name = format!("startup to first list response after {what}");
+        let is_full = list(&mut SecretsClient::new(manager.connect().await?)).await?;
+        assert!(is_full, "the secrets should survive a restart");
+        let name = format!("shutdown after {signal_name}");
+        report.add(&name, json!((started - stopping_at).as_secs_f64() * 1e3), "ms");
+        let name = format!("startup to first list response after {signal_name}");
         report.add(&name, json!(started.elapsed().as_secs_f64() * 1e3), "ms");
         memory(report, &manager, "after restart");
     }
     pauses(args, &manager, report).await
 }
 
-fn memory(report: &mut Report, manager: &Daemon, when: &str) {
-    for (name, what) in [("VmRSS", "resident memory"), ("VmHWM", "peak resident memory")] {
-        let bytes = manager.memory(name) as f64 / MIB;
-        report.add(&format!("{what}, {when}"), json!(bytes), "MiB");
+fn memory(report: &mut Report, manager: &Daemon, phase: &str) {
+    for (name, label) in [("VmRSS", "resident memory"), ("VmHWM", "peak resident memory")] {
+        let mib = manager.memory(name) as f64 / MIB;
+        report.add(&format!("{label}, {phase}"), json!(mib), "MiB");
     }
 }
 
 async fn fill(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let requests = args.secrets.div_ceil(args.batch);
     let start = Instant::now();
-    let mut filling = Vec::new();
+    let mut tasks = Vec::new();
     for number in 0..args.clients {
         let channel = manager.connect().await?;
         let mut creator = Creator::new(channel, format!("s{number}"), args.batch, args.size);
         let share = requests / args.clients + usize::from(number < requests % args.clients);
-        filling.push(tokio::spawn(async move {
+        tasks.push(tokio::spawn(async move {
             for _ in 0..share {
                 creator.create().await?;
             }
             Ok::<_, tonic::Status>(())
         }));
     }
-    for filled in filling {
-        filled.await??;
+    for task in tasks {
+        task.await??;
     }
     let secrets = (requests * args.batch) as f64;
     report.add("secrets created", json!(secrets), "");
@@ -150,9 +150,9 @@ async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Erro
     let mut client = SecretsClient::new(manager.connect().await?);
     let mut latencies = Latencies::default();
     for _ in 0..PAGES {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         assert!(list(&mut client).await?, "the first page should be full");
-        latencies.push(asked.elapsed());
+        latencies.push(sent_at.elapsed());
     }
     let [p50, p99] = latencies.percentiles([0.5, 0.99]);
     report.add("list first 100 secrets, p50", json!(p50), "us");
@@ -161,8 +161,8 @@ async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Erro
 }
 
 /// Returns the name of the newest finished snapshot, and whether another is being written.
-fn snapshots(folder: &Path) -> (Option<String>, bool) {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
+fn snapshots(dir: &Path) -> (Option<String>, bool) {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
     let names: Vec<_> =
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     let finished = names.iter().filter(|name| name.ends_with(".snap")).max().cloned();
@@ -172,30 +172,30 @@ fn snapshots(folder: &Path) -> (Option<String>, bool) {
 /// Creates secrets continuously with one client, and separately reports the requests that overlap a
 /// snapshot.
 async fn pauses(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    let folder = manager.state_dir().join("cluster").join("snapshots");
+    let dir = manager.state_dir().join("cluster").join("snapshots");
     // Use larger values than usual, so that one client can fill the log.
     let mut creator = Creator::new(manager.connect().await?, "p".to_owned(), 1, 16 * 1024);
-    let mut apart = Latencies::default();
-    let mut during = Latencies::default();
-    let (mut last, _) = snapshots(&folder);
-    let mut seen = 0;
+    let mut between_snapshots = Latencies::default();
+    let mut during_snapshots = Latencies::default();
+    let (mut last, _) = snapshots(&dir);
+    let mut snapshot_count = 0;
     let start = Instant::now();
-    while seen < args.snapshots && start.elapsed().as_secs_f64() < args.patience {
-        let (_, before) = snapshots(&folder);
-        let asked = Instant::now();
+    while snapshot_count < args.snapshots && start.elapsed().as_secs_f64() < args.patience {
+        let (_, was_writing) = snapshots(&dir);
+        let sent_at = Instant::now();
         creator.create().await?;
-        let took = asked.elapsed();
-        let (newest, after) = snapshots(&folder);
-        if before || after || newest != last { &mut during } else { &mut apart }.push(took);
-        seen += usize::from(newest != last);
+        let elapsed = sent_at.elapsed();
+        let (newest, is_writing) = snapshots(&dir);
+        if was_writing || is_writing || newest != last { &mut during_snapshots } else { &mut between_snapshots }.push(elapsed);
+        snapshot_count += usize::from(newest != last);
         last = newest;
     }
-    report.add("snapshots taken while creating 16 KiB secrets", json!(seen), "");
-    for (latencies, what) in [(&mut apart, "between"), (&mut during, "during")] {
-        report.add(&format!("creates {what} snapshots"), json!(latencies.count()), "");
+    report.add("snapshots taken while creating 16 KiB secrets", json!(snapshot_count), "");
+    for (latencies, phase) in [(&mut between_snapshots, "between"), (&mut during_snapshots, "during")] {
+        report.add(&format!("creates {phase} snapshots"), json!(latencies.count()), "");
         let [p50, p99, longest] = latencies.percentiles([0.5, 0.99, 1.0]);
-        for (figure, name) in [(p50, "p50"), (p99, "p99"), (longest, "max")] {
-            report.add(&format!("create latency {what} snapshots, {name}"), json!(figure), "us");
+        for (value, name) in [(p50, "p50"), (p99, "p99"), (longest, "max")] {
+            report.add(&format!("create latency {phase} snapshots, {name}"), json!(value), "us");
         }
     }
     Ok(())

@@ -71,11 +71,11 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     if let Some(rotations) = args.rotations {
         return rotate(args, &cofferd, &engines, &dir, rotations).await;
     }
-    if let Some(listed) = args.api {
+    if let Some(list_size) = args.api {
         let managers = Daemon::cluster(&cofferd, &dir, args.servers).await?;
         let swarm = Swarm::start(&engines, &dir, args.servers).await?;
-        let wanted = api::ApiOptions { secs: args.secs, rounds: args.rounds, listed };
-        api::measure(&wanted, &managers, &swarm).await?.print(args.json);
+        let options = api::ApiOptions { secs: args.secs, rounds: args.rounds, listed: list_size };
+        api::measure(&options, &managers, &swarm).await?.print(args.json);
         return Ok(());
     }
     let mut rounds: [Rounds; WORKLOADS.len()] = Default::default();
@@ -98,21 +98,21 @@ async fn rotate(
 ) -> Result<(), Box<dyn Error>> {
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let swarm = Swarm::start(engines, dir, args.servers).await?;
-    let mut theirs = rotating::theirs(&swarm, engines, dir, rotations).await?;
-    let mut ours = rotating::ours(&managers, dir, rotations).await?;
-    let shares = [0.0, 0.5, 0.99];
-    let ours = ours.percentiles(shares);
-    let theirs = theirs.percentiles(shares);
+    let mut swarm_times = rotating::theirs(&swarm, engines, dir, rotations).await?;
+    let mut coffer_times = rotating::ours(&managers, dir, rotations).await?;
+    let quantiles = [0.0, 0.5, 0.99];
+    let coffer_times = coffer_times.percentiles(quantiles);
+    let swarm_times = swarm_times.percentiles(quantiles);
     let mut table =
         Table::new(&["time until all tasks have the new value", "best", "p50", "p99", "unit"]);
-    let ratios = [0, 1, 2].map(|at| theirs[at] / ours[at]);
-    for (what, figures, unit) in [
-        ("coffer: secret rotate", ours.map(|us| us / 1e3), "ms"),
-        ("swarm: secret create, service update", theirs.map(|us| us / 1e3), "ms"),
+    let ratios = [0, 1, 2].map(|i| swarm_times[i] / coffer_times[i]);
+    for (label, values, unit) in [
+        ("coffer: secret rotate", coffer_times.map(|us| us / 1e3), "ms"),
+        ("swarm: secret create, service update", swarm_times.map(|us| us / 1e3), "ms"),
         ("speedup over swarm", ratios, "x"),
     ] {
-        let figures = figures.map(|figure| json!(figure));
-        table.row([vec![json!(what)], figures.to_vec(), vec![json!(unit)]].concat());
+        let values = values.map(|value| json!(value));
+        table.row([vec![json!(label)], values.to_vec(), vec![json!(unit)]].concat());
     }
     table.print(args.json);
     Ok(())
@@ -128,13 +128,13 @@ async fn measure_round(
 ) -> Result<(), Box<dyn Error>> {
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let swarm = Swarm::start(engines, dir, args.servers).await?;
-    for (cell, (clients, bytes)) in rounds.iter_mut().zip(WORKLOADS) {
+    for (results, (clients, bytes)) in rounds.iter_mut().zip(WORKLOADS) {
         // Alternate which of the two systems is measured first.
         for turn in 0..2 {
             if (turn + round).is_multiple_of(2) {
-                cell.coffer.push(ours(args, &managers, &swarm, clients, bytes).await?);
+                results.coffer.push(ours(args, &managers, &swarm, clients, bytes).await?);
             } else {
-                cell.swarm.push(theirs(args, &swarm, &managers, clients, bytes).await?);
+                results.swarm.push(theirs(args, &swarm, &managers, clients, bytes).await?);
             }
         }
     }
@@ -148,7 +148,7 @@ fn pids(managers: &[Daemon]) -> Vec<u32> {
 async fn ours(
     args: &Args,
     managers: &[Daemon],
-    idle: &Swarm,
+    idle_swarm: &Swarm,
     clients: usize,
     bytes: usize,
 ) -> Result<Measurement, Box<dyn Error>> {
@@ -162,13 +162,13 @@ async fn ours(
     };
     let secs = Duration::from_secs_f64(args.secs);
     let clients = (0..clients).map(client).collect();
-    Ok(load(clients, secs, &pids(managers), &idle.pids()).await?)
+    Ok(load(clients, secs, &pids(managers), &idle_swarm.pids()).await?)
 }
 
 async fn theirs(
     args: &Args,
     swarm: &Swarm,
-    idle: &[Daemon],
+    idle_managers: &[Daemon],
     clients: usize,
     bytes: usize,
 ) -> Result<Measurement, Box<dyn Error>> {
@@ -177,7 +177,7 @@ async fn theirs(
         creators.push(swarm.creator(format!("c{clients}-{bytes}-{number}"), bytes).await?);
     }
     let secs = Duration::from_secs_f64(args.secs);
-    Ok(load(creators, secs, &swarm.pids(), &pids(idle)).await?)
+    Ok(load(creators, secs, &swarm.pids(), &pids(idle_managers)).await?)
 }
 
 fn table(rounds: &[Rounds]) -> Table {
@@ -194,39 +194,39 @@ fn table(rounds: &[Rounds]) -> Table {
         "median vs. swarm",
         "other CPU (%)",
     ]);
-    for (Rounds { coffer, swarm }, shape) in rounds.iter().zip(WORKLOADS) {
-        let each = coffer.iter().zip(swarm).map(|(a, b)| a.per_second / b.per_second);
-        let ratios = [best(coffer).per_second / best(swarm).per_second, median(each)];
-        table.row(row("coffer", shape, coffer, Some(ratios)));
-        table.row(row("swarm", shape, swarm, None));
+    for (Rounds { coffer, swarm }, workload) in rounds.iter().zip(WORKLOADS) {
+        let round_ratios = coffer.iter().zip(swarm).map(|(a, b)| a.per_second / b.per_second);
+        let ratios = [best(coffer).per_second / best(swarm).per_second, median(round_ratios)];
+        table.row(row("coffer", workload, coffer, Some(ratios)));
+        table.row(row("swarm", workload, swarm, None));
     }
     table
 }
 
-fn best(cells: &[Measurement]) -> &Measurement {
+fn best(rounds: &[Measurement]) -> &Measurement {
     let by_rate = |a: &&Measurement, b: &&Measurement| a.per_second.total_cmp(&b.per_second);
-    cells.iter().max_by(by_rate).expect("at least one round has run")
+    rounds.iter().max_by(by_rate).expect("at least one round has run")
 }
 
 fn row(
     server: &str,
     (clients, bytes): (usize, usize),
-    cells: &[Measurement],
+    rounds: &[Measurement],
     ratios: Option<[f64; 2]>,
 ) -> Vec<Value> {
-    let best = best(cells);
+    let best = best(rounds);
     let [p50, p99] = best.latencies;
     vec![
         json!(server),
         json!(clients),
         json!(bytes),
         json!(best.per_second.round()),
-        json!(median(cells.iter().map(|cell| cell.per_second)).round()),
+        json!(median(rounds.iter().map(|round| round.per_second)).round()),
         json!(p50 / 1e3),
         json!(p99 / 1e3),
         json!(best.server_us),
         json!(ratios.map(|[best, _]| best)),
         json!(ratios.map(|[_, median]| median)),
-        json!(median(cells.iter().map(|cell| cell.other_cpu)) * 100.0),
+        json!(median(rounds.iter().map(|round| round.other_cpu)) * 100.0),
     ]
 }

@@ -96,8 +96,8 @@ struct Bench {
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::parse();
-    if let Some(out) = args.follow {
-        return reader::run(&["follow".into(), out]);
+    if let Some(out_dir) = args.follow {
+        return reader::run(&["follow".into(), out_dir]);
     }
     args.dir = args.dir.canonicalize()?;
     let bao = args.bao.canonicalize()?;
@@ -120,20 +120,20 @@ impl Bench {
         let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
         let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
         let run = |line| managers[0].coffer(line);
-        let mut ours = Servers::trusting(&run("cluster api --ca")?)?;
-        ours.token = run("access token create -qy bench --role developer --names secret/*")?;
-        (ours.addrs, ours.pids) = managers.iter().map(|it| (it.api_addr(), it.pid())).unzip();
+        let mut servers = Servers::trusting(&run("cluster api --ca")?)?;
+        servers.token = run("access token create -qy bench --role developer --names secret/*")?;
+        (servers.addrs, servers.pids) = managers.iter().map(|manager| (manager.api_addr(), manager.pid())).unzip();
         let table = Table::new(&["measurement", "Coffer", "OpenBao", "ratio", "target"]);
-        Ok(Self { args, managers, ours, table })
+        Ok(Self { args, managers, ours: servers, table })
     }
 
     /// Times writes until the last of three tasks has read the new value.
     async fn delivery(&mut self, bao: &Path) -> Result<(), Failure> {
         let scratch = Scratch::new(&self.args.dir, "delivery")?;
-        let [task, out, ca] = ["task", "out", "ca.pem"].map(|name| scratch.path().join(name));
+        let [task, out_dir, ca] = ["task", "out", "ca.pem"].map(|name| scratch.path().join(name));
         fs::copy(std::env::current_exe()?, &task)?;
-        fs::create_dir(&out)?;
-        for (path, mode) in [(scratch.path(), 0o755), (&task, 0o755), (&out, 0o777)] {
+        fs::create_dir(&out_dir)?;
+        for (path, mode) in [(scratch.path(), 0o755), (&task, 0o755), (&out_dir, 0o777)] {
             fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
         }
         let run = |line: &str| self.managers[0].coffer(line);
@@ -150,24 +150,24 @@ impl Bench {
         run(&format!(
             "service create -d {service} -- {} --follow={}",
             task.display(),
-            out.display()
+            out_dir.display()
         ))?;
-        let seen_ns = |start_ns| last_switch_ns(&out, self.managers.len(), start_ns);
-        seen_ns(0).await?;
+        let last_seen_ns = |start_ns| last_switch_ns(&out_dir, self.managers.len(), start_ns);
+        last_seen_ns(0).await?;
         tokio::time::sleep(renewing::SETTLE).await;
         let [mut from_request, mut from_launch, mut from_exit] = <[Latencies; 3]>::default();
         let between = |from: u128, to: u128| Duration::from_nanos(to.saturating_sub(from) as u64);
         for _ in 0..self.args.samples {
             let start_ns = now_ns();
             put().await?;
-            from_request.push(between(start_ns, seen_ns(start_ns).await?));
+            from_request.push(between(start_ns, last_seen_ns(start_ns).await?));
             let mut command = Command::new(bao);
             let start_ns = now_ns();
             command.env_clear().env("BAO_ADDR", format!("https://{}", self.ours.addrs[0]));
             command.env("BAO_CACERT", &ca).env("BAO_TOKEN", &self.ours.token);
             packages::run(command.args(["kv", "put", "secret/live", &format!("now={start_ns}")]))?;
             let exit_ns = now_ns();
-            let end_ns = seen_ns(start_ns).await?;
+            let end_ns = last_seen_ns(start_ns).await?;
             from_launch.push(between(start_ns, end_ns));
             from_exit.push(between(exit_ns, end_ns));
         }
@@ -178,39 +178,39 @@ impl Bench {
         Ok(())
     }
 
-    async fn throughput(&mut self, bao: &Path, places: &[(usize, &str)]) -> Result<(), Failure> {
+    async fn throughput(&mut self, bao: &Path, placements: &[(usize, &str)]) -> Result<(), Failure> {
         let cluster = OpenBaoCluster::start(bao, &self.args.dir).await?;
-        let time = Duration::from_secs_f64(self.args.secs);
-        let work = |method, folder: &str, paths| Workload { method, folder: folder.into(), paths };
+        let duration = Duration::from_secs_f64(self.args.secs);
+        let new_workload = |method, folder: &str, paths| Workload { method, folder: folder.into(), paths };
         for servers in [&self.ours, &cluster.servers] {
             for node in 0..servers.addrs.len() {
                 servers.set_up(node, "/secret/data/ready", json!({ "data": { "a": "b" } })).await?;
             }
-            self.fill(servers, &work("POST", "read", PATHS_PER_CLIENT)).await?;
-            self.fill(servers, &work("POST", "rewritten", PATHS_PER_CLIENT)).await?;
+            self.fill(servers, &new_workload("POST", "read", PATHS_PER_CLIENT)).await?;
+            self.fill(servers, &new_workload("POST", "rewritten", PATHS_PER_CLIENT)).await?;
         }
-        for &(nodes, place) in places {
-            for (what, mut work, target) in [
-                ("reads", work("GET", "read", PATHS_PER_CLIENT), ">= 1, aim 3"),
-                ("new versions", work("POST", "rewritten", PATHS_PER_CLIENT), ">= 5, aim 10"),
-                ("new paths", work("POST", "", usize::MAX), ">= 5, aim 10"),
+        for &(nodes, placement) in placements {
+            for (label, mut workload, target) in [
+                ("reads", new_workload("GET", "read", PATHS_PER_CLIENT), ">= 1, aim 3"),
+                ("new versions", new_workload("POST", "rewritten", PATHS_PER_CLIENT), ">= 5, aim 10"),
+                ("new paths", new_workload("POST", "", usize::MAX), ">= 5, aim 10"),
             ] {
                 let mut rounds = Vec::new();
                 for round in 0..self.args.rounds {
-                    if work.paths == usize::MAX {
-                        work.folder = format!("new-{nodes}-{round}");
+                    if workload.paths == usize::MAX {
+                        workload.folder = format!("new-{nodes}-{round}");
                     }
                     let rate = async |servers: &Servers| {
-                        let clients = self.clients(servers, nodes, &work).await?;
-                        Ok::<_, Failure>(load(clients, time, &servers.pids, &[]).await?.per_second)
+                        let clients = self.clients(servers, nodes, &workload).await?;
+                        Ok::<_, Failure>(load(clients, duration, &servers.pids, &[]).await?.per_second)
                     };
-                    let ours = rate(&self.ours).await?;
-                    let theirs = rate(&cluster.servers).await?;
-                    rounds.push([ours, theirs, ours / theirs]);
+                    let coffer = rate(&self.ours).await?;
+                    let openbao = rate(&cluster.servers).await?;
+                    rounds.push([coffer, openbao, coffer / openbao]);
                 }
-                let cell = |column: usize| json!(median(rounds.iter().map(|round| round[column])));
-                let what = json!(format!("{what} {place} (ops/s)"));
-                self.table.row(vec![what, cell(0), cell(1), cell(2), json!(target)]);
+                let median_of = |column: usize| json!(median(rounds.iter().map(|round| round[column])));
+                let label = json!(format!("{label} {placement} (ops/s)"));
+                self.table.row(vec![label, median_of(0), median_of(1), median_of(2), json!(target)]);
             }
         }
         Ok(())
@@ -241,15 +241,15 @@ impl Bench {
         &self,
         servers: &Servers,
         nodes: usize,
-        work: &Workload,
+        workload: &Workload,
     ) -> Result<Vec<KvClient>, Failure> {
         let value = json!({ "data": { "password": "x".repeat(VALUE_BYTES) } });
         let mut clients = Vec::new();
         for number in 0..self.args.clients {
             clients.push(KvClient {
                 connection: servers.connect(number % nodes).await?,
-                work: Workload { folder: format!("{}/{number}", work.folder), ..*work },
-                body: if work.method == "GET" { String::new() } else { value.to_string() },
+                work: Workload { folder: format!("{}/{number}", workload.folder), ..*workload },
+                body: if workload.method == "GET" { String::new() } else { value.to_string() },
                 sent: 0,
             });
         }
@@ -257,30 +257,30 @@ impl Bench {
     }
 
     /// Writes every path of a workload once.
-    async fn fill(&self, servers: &Servers, work: &Workload) -> Result<(), Failure> {
+    async fn fill(&self, servers: &Servers, workload: &Workload) -> Result<(), Failure> {
         // Reconnect for each batch, because Coffer closes a connection after a minute.
         const BATCH: usize = 200;
-        for sent in (0..work.paths).step_by(BATCH) {
-            let mut filling = JoinSet::new();
-            for mut client in self.clients(servers, 1, work).await? {
+        for sent in (0..workload.paths).step_by(BATCH) {
+            let mut tasks = JoinSet::new();
+            for mut client in self.clients(servers, 1, workload).await? {
                 client.sent = sent;
-                filling.spawn(async move {
+                tasks.spawn(async move {
                     while client.sent < client.work.paths.min(sent + BATCH) {
                         client.ask().await?;
                     }
                     Ok::<_, Status>(())
                 });
             }
-            filling.join_all().await.into_iter().collect::<Result<(), _>>()?;
+            tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
     }
 
-    fn latency(&mut self, what: &str, mut latencies: Latencies, target: &str) {
+    fn latency(&mut self, label: &str, mut latencies: Latencies, target: &str) {
         let [p99_us] = latencies.percentiles([0.99]);
-        let what = format!("{what}, p99 (ms)");
+        let label = format!("{label}, p99 (ms)");
         self.table.row(vec![
-            json!(what),
+            json!(label),
             json!(p99_us / 1e3),
             json!(null),
             json!(null),

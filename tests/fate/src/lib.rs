@@ -77,16 +77,16 @@ unsafe extern "C" {
 const RTLD_NEXT: isize = -1;
 
 /// Returns the real libc function with this name, caching the lookup.
-fn real(name: &CStr, found: &AtomicPtr<c_void>) -> *mut c_void {
-    let known = found.load(Ordering::Relaxed);
-    if !known.is_null() {
-        return known;
+fn real(name: &CStr, cache: &AtomicPtr<c_void>) -> *mut c_void {
+    let cached = cache.load(Ordering::Relaxed);
+    if !cached.is_null() {
+        return cached;
     }
     // SAFETY: the name is NUL-terminated, and `RTLD_NEXT` is a documented pseudo-handle.
     let address = unsafe {
         dlsym(std::ptr::without_provenance_mut(RTLD_NEXT.cast_unsigned()), name.as_ptr())
     };
-    found.store(address, Ordering::Relaxed);
+    cache.store(address, Ordering::Relaxed);
     address
 }
 
@@ -100,14 +100,14 @@ fn is_deterministic() -> bool {
 /// # Safety
 /// `bytes` must be valid for writes of `count` bytes.
 unsafe fn fill(bytes: *mut u8, count: usize) {
-    let mut at = 0;
-    while at < count {
-        let drawn = number().to_ne_bytes();
-        let part = drawn.len().min(count - at);
-        // SAFETY: `at + part` is at most `count`, and the caller guarantees that many writable
+    let mut offset = 0;
+    while offset < count {
+        let random = number().to_ne_bytes();
+        let len = random.len().min(count - offset);
+        // SAFETY: `offset + len` is at most `count`, and the caller guarantees that many writable
         // bytes.
-        unsafe { std::ptr::copy_nonoverlapping(drawn.as_ptr(), bytes.add(at), part) };
-        at += part;
+        unsafe { std::ptr::copy_nonoverlapping(random.as_ptr(), bytes.add(offset), len) };
+        offset += len;
     }
 }
 
@@ -170,15 +170,15 @@ pub unsafe extern "C" fn syscall(
 /// Overrides libc's `clock_gettime`.
 ///
 /// # Safety
-/// As in libc, `into` must be valid for writing a `timespec`.
+/// As in libc, `out` must be valid for writing a `timespec`.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int {
+pub unsafe extern "C" fn clock_gettime(clock: c_int, out: *mut c_void) -> c_int {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     let nanos = match clock {
         _ if !is_deterministic() => None,
         CLOCK_REALTIME | CLOCK_REALTIME_COARSE => {
-            let since = EPOCH_SECS * 1_000_000_000 + now();
-            Some(since.saturating_add_signed(CLOCK_SKEW.load(Ordering::Relaxed)))
+            let unix_nanos = EPOCH_SECS * 1_000_000_000 + now();
+            Some(unix_nanos.saturating_add_signed(CLOCK_SKEW.load(Ordering::Relaxed)))
         }
         // Start the monotonic clock at 1,000 s, so that subtracting a short duration does not
         // underflow.
@@ -190,13 +190,13 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int
     if let Some(nanos) = nanos {
         let secs = (nanos / 1_000_000_000).cast_signed();
         let time = TimeSpec { secs, nanos: (nanos % 1_000_000_000).cast_signed() };
-        // SAFETY: the caller guarantees that `into` is valid for writing a `timespec`.
-        unsafe { into.cast::<TimeSpec>().write(time) };
+        // SAFETY: the caller guarantees that `out` is valid for writing a `timespec`.
+        unsafe { out.cast::<TimeSpec>().write(time) };
         return 0;
     }
     type Function = unsafe extern "C" fn(c_int, *mut c_void) -> c_int;
     // SAFETY: `real` returns the libc function with this name, which has this signature.
     unsafe {
-        std::mem::transmute::<*mut c_void, Function>(real(c"clock_gettime", &REAL))(clock, into)
+        std::mem::transmute::<*mut c_void, Function>(real(c"clock_gettime", &REAL))(clock, out)
     }
 }

@@ -79,7 +79,7 @@ fn fuzz(
     name: &str,
     target: FuzzTarget,
     inputs: &[Vec<u8>],
-    time: Duration,
+    duration: Duration,
     seed: u64,
 ) -> Result<(), Vec<u8>> {
     let run = |input: Vec<u8>| catch_unwind(AssertUnwindSafe(|| target(&input))).map_err(|_| input);
@@ -88,7 +88,7 @@ fn fuzz(
         return Ok(());
     }
     let mut rng = SeededRng::new(seed);
-    let deadline = cpu_time() + time;
+    let deadline = cpu_time() + duration;
     let mut runs = 0_u64;
     while cpu_time() < deadline {
         run(mutant(inputs, &mut rng))?;
@@ -100,18 +100,18 @@ fn fuzz(
 
 /// Loads a target's corpus directory and its golden vectors.
 fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
-    let here = coffer_tests::binaries::source_tree().join("tests/fuzz");
-    let folder = here.join("corpus").join(name);
-    let mut paths: Vec<_> = fs::read_dir(&folder)
-        .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
+    let fuzz_dir = coffer_tests::binaries::source_tree().join("tests/fuzz");
+    let dir = fuzz_dir.join("corpus").join(name);
+    let mut paths: Vec<_> = fs::read_dir(&dir)
+        .unwrap_or_else(|error| panic!("{}: {error}", dir.display()))
         .map(|entry| entry.expect("the corpus directory should be readable").path())
         .collect();
     paths.sort();
-    let read = |path: &Path| fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    let mut inputs: Vec<_> = paths.iter().map(|path| read(path)).collect();
+    let read_file = |path: &Path| fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let mut inputs: Vec<_> = paths.iter().map(|path| read_file(path)).collect();
     for vector in vectors {
-        let path = here.join("../../vault/vectors").join(format!("{vector}.hex"));
-        let text = String::from_utf8(read(&path)).expect("vectors should be UTF-8");
+        let path = fuzz_dir.join("../../vault/vectors").join(format!("{vector}.hex"));
+        let text = String::from_utf8(read_file(&path)).expect("vectors should be UTF-8");
         inputs.push(from_hex(&text));
     }
     inputs
@@ -119,9 +119,9 @@ fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
 
 fn from_hex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
-    let byte =
+    let to_byte =
         |pair: &[u32]| u8::try_from(pair[0] * 16 + pair[1]).expect("two hex digits fit in a byte");
-    digits.chunks_exact(2).map(byte).collect()
+    digits.chunks_exact(2).map(to_byte).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

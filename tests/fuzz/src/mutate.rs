@@ -20,32 +20,32 @@ pub fn mutant(inputs: &[Vec<u8>], rng: &mut SeededRng) -> Vec<u8> {
 fn change(bytes: &mut Vec<u8>, inputs: &[Vec<u8>], rng: &mut SeededRng) {
     let length = bytes.len();
     // Favor the start of the input, since headers drive most parsing decisions.
-    let near = if rng.toss() { length.min(128) } else { length };
-    let at = rng.below(near + 1);
+    let span = if rng.toss() { length.min(128) } else { length };
+    let offset = rng.below(span + 1);
     match rng.below(9) {
-        0 if at < length => bytes[at] ^= 1 << rng.below(8),
-        1 if at < length => bytes[at] = rng.bytes::<1>()[0],
-        2 if at + 4 <= length => {
+        0 if offset < length => bytes[offset] ^= 1 << rng.below(8),
+        1 if offset < length => bytes[offset] = rng.bytes::<1>()[0],
+        2 if offset + 4 <= length => {
             let value = BOUNDARY_VALUES[rng.below(BOUNDARY_VALUES.len())];
-            bytes[at..at + 4].copy_from_slice(&value.to_le_bytes());
+            bytes[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
         }
-        3 => bytes.truncate(at),
+        3 => bytes.truncate(offset),
         4 => bytes.extend_from_slice(&vec![rng.bytes::<1>()[0]; rng.below(5000)]),
-        5 => bytes.insert(at, rng.bytes::<1>()[0]),
+        5 => bytes.insert(offset, rng.bytes::<1>()[0]),
         6 if length > 0 => {
             let from = rng.below(length);
             let part = bytes[from..(from + rng.below(5000)).min(length)].to_vec();
-            let end = (at + part.len()).min(length);
-            bytes[at..end].copy_from_slice(&part[..end - at]);
+            let end = (offset + part.len()).min(length);
+            bytes[offset..end].copy_from_slice(&part[..end - offset]);
         }
-        7 if at < length => {
-            let end = (at + rng.below(5000)).min(length);
-            bytes[at..end].fill(0);
+        7 if offset < length => {
+            let end = (offset + rng.below(5000)).min(length);
+            bytes[offset..end].fill(0);
         }
         _ => {
             let other = &inputs[rng.below(inputs.len())];
             let from = rng.below(other.len() + 1);
-            bytes.truncate(at);
+            bytes.truncate(offset);
             bytes.extend_from_slice(&other[from..]);
         }
     }

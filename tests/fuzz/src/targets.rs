@@ -53,7 +53,7 @@ pub fn acme_json(data: &[u8]) {
     match Operation::parse(&format!("https://ca/acme/{resource}"), payload.as_bytes()) {
         Ok(Operation::NewOrder(order)) => {
             assert!((1..=100).contains(&order.identifiers.len()));
-            for name in order.identifiers.iter().filter_map(|one| one.name().ok()) {
+            for name in order.identifiers.iter().filter_map(|identifier| identifier.name().ok()) {
                 assert!(name.to_string().len() <= 253);
             }
             std::hint::black_box(order.replaces.as_deref().and_then(certificate_id));
@@ -89,16 +89,16 @@ pub fn audit(data: &[u8]) {
 /// Fuzzes log recovery. The first 32 KiB form one segment, and the rest form the next.
 pub fn log_segment(data: &[u8]) {
     let mut image = Image::default();
-    let first = data.len().min(8 << 12);
-    image.put("0000000000000001.seg", data[..first].to_vec());
-    if data.len() > first {
-        image.put("0000000000000002.seg", data[first..].to_vec());
+    let first_len = data.len().min(8 << 12);
+    image.put("0000000000000001.seg", data[..first_len].to_vec());
+    if data.len() > first_len {
+        image.put("0000000000000002.seg", data[first_len..].to_vec());
     }
     let disk_key =
         Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).expect("allocating a key should succeed"));
     let key = LogKey { context: b"node".to_vec(), disk_key };
-    let folder = Arc::new(FaultyDisk::from(image));
-    let opened = log::open(folder, key, OPTIONS, Box::new(|| [9; 32]), Box::new(|_| {}));
+    let disk = Arc::new(FaultyDisk::from(image));
+    let opened = log::open(disk, key, OPTIONS, Box::new(|| [9; 32]), Box::new(|_| {}));
     if let Ok((recovered, _writer)) = opened {
         // Entries cannot be forged without the key, and the golden log has only one.
         assert!(recovered.entries.len() <= 1, "{} entries", recovered.entries.len());
@@ -183,8 +183,8 @@ pub fn ca_answer(data: &[u8]) {
     let request = include_bytes!("../../../pki/vectors/plain.pem");
     let public = csr::read(request).expect("the test CSR should be valid");
     let root = include_str!("../../../pki/vectors/authority-p384.pem");
-    let wanted = RequestedIdentity { cluster: "cluster", node: "node", role: Role::Manager };
-    if let Ok(pem) = external::parse_response(data, &wanted, &public, root, 1_800_000_000) {
+    let identity = RequestedIdentity { cluster: "cluster", node: "node", role: Role::Manager };
+    if let Ok(pem) = external::parse_response(data, &identity, &public, root, 1_800_000_000) {
         let der = pem_to_der(&pem).expect("our own PEM output should parse");
         let claim = Claim::of(&der[0]).expect("an accepted certificate should parse");
         assert_eq!((claim.node.as_str(), claim.key), ("node", public.digest()));
@@ -194,12 +194,12 @@ pub fn ca_answer(data: &[u8]) {
 /// Fuzzes the unauthenticated requests on the node port. Each field must either parse into a
 /// validated type or be rejected.
 pub fn strangers(data: &[u8]) {
-    if let Ok(asked) = IssueNodeCertificateRequest::decode(data) {
-        csr(&asked.csr);
-        join_token(asked.token.trim().as_bytes());
+    if let Ok(request) = IssueNodeCertificateRequest::decode(data) {
+        csr(&request.csr);
+        join_token(request.token.trim().as_bytes());
     }
-    if let Ok(asked) = NodeCertificateStatusRequest::decode(data) {
-        object_id(asked.node_id.as_bytes());
+    if let Ok(request) = NodeCertificateStatusRequest::decode(data) {
+        object_id(request.node_id.as_bytes());
     }
     GetRootCaCertificateRequest::decode(data).ok();
 }
@@ -221,10 +221,10 @@ pub fn pem(data: &[u8]) {
 pub fn root(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let current_pem = include_str!("../../../pki/vectors/root-openssl-2.pem");
-    let wanted =
+    let request =
         Import { certificate_pem: text, key_pem: None, current_pem, now_secs: 1_800_000_000 };
-    if import(&wanted, &coffer_os::entropy::source()).is_ok() {
-        assert_eq!(pem_to_der(text).map(|all| all.len()), Ok(1));
+    if import(&request, &coffer_os::entropy::source()).is_ok() {
+        assert_eq!(pem_to_der(text).map(|certificates| certificates.len()), Ok(1));
     }
 }
 
@@ -276,19 +276,19 @@ pub fn login(data: &[u8]) {
 /// Fuzzes program credentials and issuer responses. The input's lines are also encoded as the parts
 /// of a JWT with a bogus signature.
 pub fn jwt(data: &[u8]) {
-    let own = KeySet::parse(include_bytes!("../corpus/jwt/keys"))
+    let corpus_keys = KeySet::parse(include_bytes!("../corpus/jwt/keys"))
         .expect("the corpus keys should be valid");
     let lines = data.split(|byte| *byte == b'\n').chain([&[1; 64][..]]);
-    let made = lines.map(encode_url).collect::<Vec<_>>().join(".");
+    let token = lines.map(encode_url).collect::<Vec<_>>().join(".");
     let text = String::from_utf8_lossy(data);
-    for jwt in [Jwt::parse(&made), Jwt::parse(&text)].into_iter().flatten() {
+    for jwt in [Jwt::parse(&token), Jwt::parse(&text)].into_iter().flatten() {
         let expected = ExpectedClaims {
             issuer: jwt.claimed_issuer(),
             audience: "a",
             other_audiences: &[],
             nonce: None,
         };
-        assert!(jwt.verify(&own, expected, 0).is_err());
+        assert!(jwt.verify(&corpus_keys, expected, 0).is_err());
     }
     if let Ok(keys) = KeySet::parse(data) {
         assert_eq!(KeySet::parse(keys.to_json().as_bytes()), Ok(keys));
@@ -358,11 +358,11 @@ pub fn template(data: &[u8]) {
         os: "linux",
         architecture: "x86_64",
     };
-    let mut answers =
+    let mut lookup =
         |_: TemplateLookup, name: &str| (name.len() < 9).then(|| b"{{hunter2}}".to_vec());
-    let filled = Template::parse(data)
-        .and_then(|read| read.render(&subject, Some(&mut answers), &WorkBudget::default()));
-    if let Err(error) = filled {
+    let rendered = Template::parse(data)
+        .and_then(|template| template.render(&subject, Some(&mut lookup), &WorkBudget::default()));
+    if let Err(error) = rendered {
         assert!(!error.to_string().contains("hunter2"));
     }
 }

@@ -42,14 +42,14 @@ pub fn credentials_as(node: &str, role: Role) -> Credentials {
     let random = coffer_os::entropy::source();
     let now_secs = coffer_os::clock::now().secs();
     let root = KeyDocument::generate(&random).unwrap();
-    let own = KeyDocument::generate(&random).unwrap();
+    let node_key = KeyDocument::generate(&random).unwrap();
     let root_key = SigningKey::parse(root.expose(), &random).unwrap();
     let serial = coffer_os::entropy::random();
     let plan = RootPlan { cluster: "c", generation: 1, now_secs, serial };
     let roots = issue_root(&plan, &root_key).unwrap();
     let lifetime_secs = 7_200;
     let plan = LeafPlan { cluster: "c", node, role, now_secs, lifetime_secs, serial };
-    let public = SigningKey::parse(own.expose(), &random).unwrap().public_key();
+    let public = SigningKey::parse(node_key.expose(), &random).unwrap().public_key();
     let chain = issue_leaf(&plan, &public, &roots, &root_key).unwrap();
-    Credentials { chain, key: own.expose().to_vec().into(), roots }
+    Credentials { chain, key: node_key.expose().to_vec().into(), roots }
 }

@@ -90,24 +90,24 @@ impl Files {
 
     /// Records that a directory was flushed.
     pub(super) fn mark_directory_flushed(&mut self, number: u64) {
-        let Ok(folder) = self.path(number) else { return };
-        let (safe, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending_changes)
+        let Ok(dir) = self.path(number) else { return };
+        let (durable, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending_changes)
             .into_iter()
-            .partition(|(own, _)| *own == folder);
+            .partition(|(parent, _)| *parent == dir);
         self.pending_changes = rest;
-        for (_, change) in safe {
-            let (DirectoryChange::Removed { kept, .. }
-            | DirectoryChange::Renamed { replaced: Some(kept), .. }) = change
+        for (_, change) in durable {
+            let (DirectoryChange::Removed { kept: trash_path, .. }
+            | DirectoryChange::Renamed { replaced: Some(trash_path), .. }) = change
             else {
                 continue;
             };
-            fs::remove_file(&kept).or_else(|_| fs::remove_dir_all(&kept)).ok();
+            fs::remove_file(&trash_path).or_else(|_| fs::remove_dir_all(&trash_path)).ok();
         }
     }
 
     fn note(&mut self, path: &Path, change: DirectoryChange) {
-        let folder = path.parent().expect("a path under the root has a parent").to_owned();
-        self.pending_changes.push((folder, change));
+        let dir = path.parent().expect("a path under the root has a parent").to_owned();
+        self.pending_changes.push((dir, change));
     }
 
     /// Records the creation of a file or directory.
@@ -118,17 +118,17 @@ impl Files {
 
     /// Removes a file or an empty directory.
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
-        let kept = self.keep(path)?;
-        self.note(path, DirectoryChange::Removed { path: path.to_owned(), kept });
+        let trash_path = self.keep(path)?;
+        self.note(path, DirectoryChange::Removed { path: path.to_owned(), kept: trash_path });
         Ok(())
     }
 
     /// Moves `path` to the trash directory, and returns its new path.
     fn keep(&mut self, path: &Path) -> io::Result<PathBuf> {
-        let kept = self.trash.join(crate::scratch::random_name());
-        fs::rename(path, &kept)?;
-        self.moved(path, &kept);
-        Ok(kept)
+        let trash_path = self.trash.join(crate::scratch::random_name());
+        fs::rename(path, &trash_path)?;
+        self.moved(path, &trash_path);
+        Ok(trash_path)
     }
 
     /// Renames a file or directory.
@@ -138,41 +138,41 @@ impl Files {
         fs::rename(from, to)?;
         self.moved(from, to);
         let from = from.to_owned();
-        let at = to.to_owned();
-        self.note(to, DirectoryChange::Renamed { from, to: at, replaced });
+        let destination = to.to_owned();
+        self.note(to, DirectoryChange::Renamed { from, to: destination, replaced });
         Ok(())
     }
 
     /// Swaps two paths.
-    pub(super) fn exchange(&mut self, one: &Path, other: &Path) -> io::Result<()> {
-        self.swap(one, other)?;
-        self.note(one, DirectoryChange::Exchanged(one.to_owned(), other.to_owned()));
+    pub(super) fn exchange(&mut self, first: &Path, second: &Path) -> io::Result<()> {
+        self.swap(first, second)?;
+        self.note(first, DirectoryChange::Exchanged(first.to_owned(), second.to_owned()));
         Ok(())
     }
 
-    fn swap(&mut self, one: &Path, other: &Path) -> io::Result<()> {
-        let between = self.keep(one)?;
-        fs::rename(other, one)?;
-        self.moved(other, one);
-        fs::rename(&between, other)?;
-        self.moved(&between, other);
+    fn swap(&mut self, first: &Path, second: &Path) -> io::Result<()> {
+        let temp_path = self.keep(first)?;
+        fs::rename(second, first)?;
+        self.moved(second, first);
+        fs::rename(&temp_path, second)?;
+        self.moved(&temp_path, second);
         Ok(())
     }
 
     /// Updates the inode maps after everything under `from` has moved to `to`.
     fn moved(&mut self, from: &Path, to: &Path) {
-        let below: Vec<(PathBuf, u64)> = self
+        let descendants: Vec<(PathBuf, u64)> = self
             .by_path
             .range(from.to_owned()..)
             .take_while(|(path, _)| path.starts_with(from))
             .map(|(path, number)| (path.clone(), *number))
             .collect();
-        for (path, number) in below {
+        for (path, number) in descendants {
             let rest = path.strip_prefix(from).expect("the path starts with this prefix");
-            let path_now = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
+            let new_path = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
             self.by_path.remove(&path);
-            self.by_path.insert(path_now.clone(), number);
-            self.by_number.insert(number, path_now);
+            self.by_path.insert(new_path.clone(), number);
+            self.by_number.insert(number, new_path);
         }
     }
 
@@ -183,18 +183,18 @@ impl Files {
             let Ok(file) = self.path(number).and_then(|path| open(&path)) else { continue };
             changes.after_outage(&file, rng).expect("the backing directory should be usable");
         }
-        let mut kept: BTreeMap<PathBuf, usize> = BTreeMap::new();
-        for (folder, _) in &self.pending_changes {
-            *kept.entry(folder.clone()).or_default() += 1;
+        let mut surviving: BTreeMap<PathBuf, usize> = BTreeMap::new();
+        for (dir, _) in &self.pending_changes {
+            *surviving.entry(dir.clone()).or_default() += 1;
         }
-        let mut left = kept.clone();
-        kept.values_mut().for_each(|count| *count = rng.below(*count + 1));
-        for (folder, change) in std::mem::take(&mut self.pending_changes).into_iter().rev() {
-            let left = left.get_mut(&folder).expect("every directory was counted above");
-            if *left > kept[&folder] {
+        let mut remaining = surviving.clone();
+        surviving.values_mut().for_each(|count| *count = rng.below(*count + 1));
+        for (dir, change) in std::mem::take(&mut self.pending_changes).into_iter().rev() {
+            let remaining = remaining.get_mut(&dir).expect("every directory was counted above");
+            if *remaining > surviving[&dir] {
                 self.undo(change);
             }
-            *left -= 1;
+            *remaining -= 1;
         }
         fs::remove_dir_all(&self.trash).expect("the scratch directory should be writable");
         fs::create_dir(&self.trash).expect("the scratch directory should be writable");
@@ -213,11 +213,11 @@ impl Files {
                     fs::rename(&replaced, &to).ok();
                 }
             }
-            DirectoryChange::Exchanged(one, other) => {
-                self.swap(&one, &other).ok();
+            DirectoryChange::Exchanged(first, second) => {
+                self.swap(&first, &second).ok();
             }
-            DirectoryChange::Removed { path, kept } => {
-                fs::rename(&kept, &path).ok();
+            DirectoryChange::Removed { path, kept: trash_path } => {
+                fs::rename(&trash_path, &path).ok();
             }
         }
     }

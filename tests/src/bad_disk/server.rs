@@ -64,14 +64,14 @@ impl Server {
     }
 
     fn opened(&self, handle: FileHandle) -> io::Result<Arc<File>> {
-        let open = lock(&self.open);
-        open.get(&handle.0).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+        let handles = lock(&self.open);
+        handles.get(&handle.0).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn look(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
         let path = self.child(parent, name)?;
-        let found = fs::symlink_metadata(&path)?;
-        Ok(attr(lock(&self.shared.files).number(&path), &found))
+        let metadata = fs::symlink_metadata(&path)?;
+        Ok(attr(lock(&self.shared.files).number(&path), &metadata))
     }
 
     fn create_file(
@@ -122,10 +122,10 @@ impl Server {
         Ok(attr(ino.0, &fs::symlink_metadata(&path)?))
     }
 
-    fn remove_entry(&self, parent: INodeNo, name: &OsStr, is_folder: bool) -> io::Result<()> {
+    fn remove_entry(&self, parent: INodeNo, name: &OsStr, is_dir: bool) -> io::Result<()> {
         self.may_change(false)?;
         let path = self.child(parent, name)?;
-        if is_folder && fs::read_dir(&path)?.next().is_some() {
+        if is_dir && fs::read_dir(&path)?.next().is_some() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         fs::symlink_metadata(&path)?;
@@ -135,53 +135,53 @@ impl Server {
     }
 
     /// Completes a flush immediately, after a delay, or once the disk stops hanging.
-    fn settle(&self, waiting: PendingFlush) {
+    fn settle(&self, flush: PendingFlush) {
         let faults = self.shared.faults();
         if faults.hangs {
-            lock(&self.shared.waiting).push(waiting);
+            lock(&self.shared.waiting).push(flush);
         } else if faults.flush_ms > 0 {
             let shared = Arc::clone(&self.shared);
             thread::spawn(move || {
                 thread::sleep(Duration::from_millis(faults.flush_ms));
-                shared.finish(waiting);
+                shared.finish(flush);
             });
         } else {
-            self.shared.finish(waiting);
+            self.shared.finish(flush);
         }
     }
 }
 
-fn attr(number: u64, found: &Metadata) -> FileAttr {
-    let kind = if found.is_dir() { FileType::Directory } else { FileType::RegularFile };
+fn attr(number: u64, metadata: &Metadata) -> FileAttr {
+    let kind = if metadata.is_dir() { FileType::Directory } else { FileType::RegularFile };
     let time = |time: io::Result<SystemTime>| time.unwrap_or(SystemTime::UNIX_EPOCH);
     FileAttr {
         ino: INodeNo(number),
-        size: found.len(),
-        blocks: found.blocks(),
-        atime: time(found.accessed()),
-        mtime: time(found.modified()),
-        ctime: time(found.modified()),
-        crtime: time(found.modified()),
+        size: metadata.len(),
+        blocks: metadata.blocks(),
+        atime: time(metadata.accessed()),
+        mtime: time(metadata.modified()),
+        ctime: time(metadata.modified()),
+        crtime: time(metadata.modified()),
         kind,
-        perm: u16::try_from(found.mode() & 0o7777).expect("the mode fits in twelve bits"),
-        nlink: u32::try_from(found.nlink()).unwrap_or(1),
-        uid: found.uid(),
-        gid: found.gid(),
+        perm: u16::try_from(metadata.mode() & 0o7777).expect("the mode fits in twelve bits"),
+        nlink: u32::try_from(metadata.nlink()).unwrap_or(1),
+        uid: metadata.uid(),
+        gid: metadata.gid(),
         rdev: 0,
         blksize: 4096,
         flags: 0,
     }
 }
 
-fn answer(done: io::Result<()>, reply: ReplyEmpty) {
-    match done {
+fn answer(result: io::Result<()>, reply: ReplyEmpty) {
+    match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(errno(&error)),
     }
 }
 
-fn answer_entry(found: io::Result<FileAttr>, reply: ReplyEntry) {
-    match found {
+fn answer_entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
+    match result {
         Ok(attr) => reply.entry(&NO_CACHE, &attr, Generation(0)),
         Err(error) => reply.error(errno(&error)),
     }
@@ -201,7 +201,7 @@ impl Filesystem for Server {
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.path(ino).and_then(fs::symlink_metadata) {
-            Ok(found) => reply.attr(&NO_CACHE, &attr(ino.0, &found)),
+            Ok(metadata) => reply.attr(&NO_CACHE, &attr(ino.0, &metadata)),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -273,8 +273,8 @@ impl Filesystem for Server {
     }
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        let open = |path| File::options().read(true).write(true).open(path);
-        match self.path(ino).and_then(open) {
+        let open_file = |path| File::options().read(true).write(true).open(path);
+        match self.path(ino).and_then(open_file) {
             Ok(file) => reply.opened(self.keep(file), DIRECT_IO),
             Err(error) => reply.error(errno(&error)),
         }
@@ -310,18 +310,18 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         let mut bytes = vec![0; usize::try_from(size).expect("the size fits in usize")];
-        let read = self.opened(handle).and_then(|file| {
-            let mut done = 0;
-            while done < bytes.len() {
-                let at = offset + u64::try_from(done).expect("the offset fits in u64");
-                match file.read_at(&mut bytes[done..], at)? {
+        let result = self.opened(handle).and_then(|file| {
+            let mut filled = 0;
+            while filled < bytes.len() {
+                let position = offset + u64::try_from(filled).expect("the offset fits in u64");
+                match file.read_at(&mut bytes[filled..], position)? {
                     0 => break,
-                    more => done += more,
+                    count => filled += count,
                 }
             }
-            Ok(done)
+            Ok(filled)
         });
-        match read {
+        match result {
             Ok(count) => reply.data(&bytes[..count]),
             Err(error) => reply.error(errno(&error)),
         }
@@ -388,10 +388,10 @@ impl Filesystem for Server {
         let mut names: Vec<_> = entries.map(|entry| (entry.file_name(), entry.path())).collect();
         names.sort();
         let skipped = usize::try_from(offset).expect("the offset fits in usize");
-        for (next, (name, path)) in (1..).zip(names).skip(skipped) {
+        for (next_offset, (name, path)) in (1..).zip(names).skip(skipped) {
             let kind = if path.is_dir() { FileType::Directory } else { FileType::RegularFile };
             let number = lock(&self.shared.files).number(&path);
-            if reply.add(INodeNo(number), next, kind, name) {
+            if reply.add(INodeNo(number), next_offset, kind, name) {
                 break;
             }
         }

@@ -42,9 +42,9 @@ impl Changes {
         let covered: Vec<u64> = (offset.div_ceil(as_u64(SECTOR))..end / as_u64(SECTOR)).collect();
         for sector in covered {
             let Some(stored) = self.lost.remove(&sector) else { continue };
-            let at = as_usize(sector * as_u64(SECTOR) - offset);
-            let count = stored.len().min(before.len().saturating_sub(at));
-            before[at..at + count].copy_from_slice(&stored[..count]);
+            let start = as_usize(sector * as_u64(SECTOR) - offset);
+            let count = stored.len().min(before.len().saturating_sub(start));
+            before[start..start + count].copy_from_slice(&stored[..count]);
         }
         self.changes.push(Change { offset, before, length_before });
         Ok(())
@@ -99,16 +99,16 @@ impl Changes {
         let sectors = live.chunks(SECTOR).zip(stored.chunks(SECTOR));
         // In a third of the cases, keep either all sectors or none, as when a single write was in
         // flight.
-        let all = (rng.below(3) == 0).then(|| rng.toss());
+        let keep_all = (rng.below(3) == 0).then(|| rng.toss());
         for (sector, (live, stored)) in (0_u64..).zip(sectors) {
-            if live != stored && !all.unwrap_or_else(|| rng.toss()) {
+            if live != stored && !keep_all.unwrap_or_else(|| rng.toss()) {
                 file.write_all_at(stored, sector * as_u64(SECTOR))?;
             }
         }
         for (sector, stored) in &self.lost {
             file.write_all_at(stored, sector * as_u64(SECTOR))?;
         }
-        if let Some(first) = self.changes.first().filter(|_| !all.unwrap_or_else(|| rng.toss())) {
+        if let Some(first) = self.changes.first().filter(|_| !keep_all.unwrap_or_else(|| rng.toss())) {
             file.set_len(first.length_before)?;
         }
         Ok(())
@@ -117,14 +117,14 @@ impl Changes {
 
 fn read(file: &File, offset: u64, count: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; count];
-    let mut done = 0;
-    while done < count {
-        match file.read_at(&mut bytes[done..], offset + as_u64(done))? {
+    let mut filled = 0;
+    while filled < count {
+        match file.read_at(&mut bytes[filled..], offset + as_u64(filled))? {
             0 => break,
-            more => done += more,
+            bytes_read => filled += bytes_read,
         }
     }
-    bytes.truncate(done);
+    bytes.truncate(filled);
     Ok(bytes)
 }
 

@@ -42,8 +42,8 @@ pub struct Outage {
 impl Outage {
     /// Starts before the first operation of a disk's recording.
     pub fn of(disk: &FaultyDisk) -> Self {
-        let (safe, operations) = disk.recording();
-        Self { operations, at: 0, live: safe.clone(), safe, pending: Vec::new() }
+        let (durable, operations) = disk.recording();
+        Self { operations, at: 0, live: durable.clone(), safe: durable, pending: Vec::new() }
     }
 
     /// Returns the number of operations replayed so far.
@@ -53,7 +53,7 @@ impl Outage {
 
     /// Returns the operations that are not yet durable.
     pub fn pending(&self) -> Vec<&Operation> {
-        self.pending.iter().map(|at| &self.operations[*at]).collect()
+        self.pending.iter().map(|index| &self.operations[*index]).collect()
     }
 
     /// Replays the next operation.
@@ -62,9 +62,9 @@ impl Outage {
         match &operation {
             Operation::Flush { file } => self.settle(*file, true),
             Operation::Lost { file } => self.settle(*file, false),
-            Operation::FlushNames { folder } => {
-                let (names, rest) = self.split(|operation| is_name_in(operation, folder));
-                names.iter().for_each(|at| self.safe.apply(&self.operations[*at]));
+            Operation::FlushNames { folder: dir } => {
+                let (names, rest) = self.split(|operation| is_name_in(operation, dir));
+                names.iter().for_each(|index| self.safe.apply(&self.operations[*index]));
                 self.pending = rest;
             }
             Operation::Mark(_) => {}
@@ -78,16 +78,16 @@ impl Outage {
         Some(operation)
     }
 
-    fn settle(&mut self, file: usize, is_safe: bool) {
+    fn settle(&mut self, file: usize, is_durable: bool) {
         let (writes, rest) = self.split(|operation| is_write(operation, Some(file)));
-        for at in writes.into_iter().filter(|_| is_safe) {
-            self.safe.apply(&self.operations[at]);
+        for index in writes.into_iter().filter(|_| is_durable) {
+            self.safe.apply(&self.operations[index]);
         }
         self.pending = rest;
     }
 
-    fn split(&self, belongs: impl Fn(&Operation) -> bool) -> (Vec<usize>, Vec<usize>) {
-        self.pending.iter().partition(|at| belongs(&self.operations[**at]))
+    fn split(&self, predicate: impl Fn(&Operation) -> bool) -> (Vec<usize>, Vec<usize>) {
+        self.pending.iter().partition(|index| predicate(&self.operations[**index]))
     }
 
     /// Returns the disk after a process crash at this point. Pending operations are readable but
@@ -98,45 +98,45 @@ impl Outage {
     }
 
     /// Returns the disk's contents after a power loss, given an outcome for each pending operation.
-    pub fn image(&self, fates: &[CrashOutcome]) -> Image {
+    pub fn image(&self, outcomes: &[CrashOutcome]) -> Image {
         let mut image = self.safe.clone();
-        for (at, fate) in self.pending.iter().zip(fates) {
-            apply(&mut image, &self.operations[*at], *fate);
+        for (index, outcome) in self.pending.iter().zip(outcomes) {
+            apply(&mut image, &self.operations[*index], *outcome);
         }
         image
     }
 
     /// Returns a random disk state that a power loss at this point could leave.
     pub fn any_image(&self, rng: &mut SeededRng) -> Image {
-        let fates: Vec<_> = self.pending.iter().map(|_| random_outcome(rng)).collect();
-        self.image(&fates)
+        let outcomes: Vec<_> = self.pending.iter().map(|_| random_outcome(rng)).collect();
+        self.image(&outcomes)
     }
 
     /// Returns disk states that a power loss at this point could leave: every subset of the pending
-    /// operations (if there are few), `random` random states, and each way of tearing the last
+    /// operations (if there are few), `random_count` random states, and each way of tearing the last
     /// write.
-    pub fn images(&self, rng: &mut SeededRng, random: usize) -> Vec<Image> {
+    pub fn images(&self, rng: &mut SeededRng, random_count: usize) -> Vec<Image> {
         let count = self.pending.len();
         let mut images = Vec::new();
         if count <= ALL_SUBSETS {
             for subset in 0_u32..1 << count {
-                let fates: Vec<_> = (0..count).map(|at| member(subset, at)).collect();
-                images.push(self.image(&fates));
+                let outcomes: Vec<_> = (0..count).map(|index| member(subset, index)).collect();
+                images.push(self.image(&outcomes));
             }
         } else {
             images.push(self.image(&vec![CrashOutcome::Kept; count]));
             images.push(self.image(&vec![CrashOutcome::Lost; count]));
         }
-        for _ in 0..random.min(count * random) {
-            let fates: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
-            images.push(self.image(&fates));
+        for _ in 0..random_count.min(count * random_count) {
+            let outcomes: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
+            images.push(self.image(&outcomes));
         }
-        let last = self.pending.iter().rposition(|at| is_write(&self.operations[*at], None));
+        let last = self.pending.iter().rposition(|index| is_write(&self.operations[*index], None));
         if let Some(last) = last {
             for torn in self.tears(self.pending[last], rng) {
-                let mut fates: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
-                fates[last] = torn;
-                images.push(self.image(&fates));
+                let mut outcomes: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
+                outcomes[last] = torn;
+                images.push(self.image(&outcomes));
             }
         }
         images
@@ -147,36 +147,36 @@ impl Outage {
             return Vec::new();
         };
         let step = if bytes.len() <= 3 * PAGE { SECTOR } else { PAGE };
-        let mut fates: Vec<_> = (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
+        let mut outcomes: Vec<_> = (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
         for unit in [SECTOR, PAGE] {
-            fates.push(CrashOutcome::Units { bytes: unit, bits: rng.number() });
+            outcomes.push(CrashOutcome::Units { bytes: unit, bits: rng.number() });
             // Also try losing only the first unit, and losing only the last one.
-            fates.push(CrashOutcome::Units { bytes: unit, bits: !1 });
+            outcomes.push(CrashOutcome::Units { bytes: unit, bits: !1 });
             let last = bytes.len().div_ceil(unit).saturating_sub(1);
-            fates.push(CrashOutcome::Units { bytes: unit, bits: !(1 << (last % 64)) });
+            outcomes.push(CrashOutcome::Units { bytes: unit, bits: !(1 << (last % 64)) });
         }
-        fates.push(CrashOutcome::SizeOnly);
-        fates
+        outcomes.push(CrashOutcome::SizeOnly);
+        outcomes
     }
 }
 
-fn is_write(operation: &Operation, of: Option<usize>) -> bool {
-    matches!(operation, Operation::Write { file, .. } if of.is_none_or(|of| of == *file))
+fn is_write(operation: &Operation, target: Option<usize>) -> bool {
+    matches!(operation, Operation::Write { file, .. } if target.is_none_or(|target| target == *file))
 }
 
-/// Returns whether the operation changes an entry directly in `folder`.
-fn is_name_in(operation: &Operation, folder: &str) -> bool {
+/// Returns whether the operation changes an entry directly in `dir`.
+fn is_name_in(operation: &Operation, dir: &str) -> bool {
     let (Operation::Create { name, .. }
     | Operation::Remove { name, .. }
     | Operation::Rename { to: name, .. }) = operation
     else {
         return false;
     };
-    name.strip_prefix(folder).is_some_and(|rest| !rest.contains('/'))
+    name.strip_prefix(dir).is_some_and(|rest| !rest.contains('/'))
 }
 
-fn member(subset: u32, at: usize) -> CrashOutcome {
-    if subset >> at & 1 == 1 { CrashOutcome::Kept } else { CrashOutcome::Lost }
+fn member(subset: u32, index: usize) -> CrashOutcome {
+    if subset >> index & 1 == 1 { CrashOutcome::Kept } else { CrashOutcome::Lost }
 }
 
 fn random_outcome(rng: &mut SeededRng) -> CrashOutcome {
@@ -188,29 +188,29 @@ fn random_outcome(rng: &mut SeededRng) -> CrashOutcome {
     }
 }
 
-fn apply(image: &mut Image, operation: &Operation, fate: CrashOutcome) {
+fn apply(image: &mut Image, operation: &Operation, outcome: CrashOutcome) {
     let Operation::Write { file, offset, bytes } = operation else {
         // Directory operations are atomic.
-        if !matches!(fate, CrashOutcome::Lost) {
+        if !matches!(outcome, CrashOutcome::Lost) {
             image.apply(operation);
         }
         return;
     };
-    if matches!(fate, CrashOutcome::Kept) {
+    if matches!(outcome, CrashOutcome::Kept) {
         return image.write(*file, *offset, bytes);
     }
-    let keep = |at: usize| match fate {
+    let survives = |position: usize| match outcome {
         CrashOutcome::Kept => true,
         CrashOutcome::Lost | CrashOutcome::SizeOnly => false,
-        CrashOutcome::Prefix(length) => at < length,
-        CrashOutcome::Units { bytes, bits } => bits >> (at / bytes % 64) & 1 == 1,
+        CrashOutcome::Prefix(length) => position < length,
+        CrashOutcome::Units { bytes, bits } => bits >> (position / bytes % 64) & 1 == 1,
     };
-    for (at, sector) in bytes.chunks(SECTOR).enumerate() {
-        if keep(at * SECTOR) {
-            image.write(*file, offset + at * SECTOR, sector);
+    for (index, sector) in bytes.chunks(SECTOR).enumerate() {
+        if survives(index * SECTOR) {
+            image.write(*file, offset + index * SECTOR, sector);
         }
     }
-    if matches!(fate, CrashOutcome::SizeOnly) {
+    if matches!(outcome, CrashOutcome::SizeOnly) {
         image.extend(*file, offset + bytes.len());
     }
 }

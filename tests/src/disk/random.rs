@@ -15,8 +15,8 @@ impl SeededRng {
 
     /// Returns the seed from `COFFER_SEED`, or the fixed default.
     pub fn seed() -> u64 {
-        let given = std::env::var("COFFER_SEED").ok();
-        given.map_or(SEED, |text| text.parse().expect("COFFER_SEED must be a number"))
+        let configured = std::env::var("COFFER_SEED").ok();
+        configured.map_or(SEED, |text| text.parse().expect("COFFER_SEED must be a number"))
     }
 
     /// Returns the next random number.

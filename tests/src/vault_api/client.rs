@@ -121,7 +121,7 @@ impl Client {
 
     fn without_header(&self, name: &str) -> Self {
         let mut client = self.clone();
-        client.headers.retain(|(other, _)| other != name);
+        client.headers.retain(|(key, _)| key != name);
         client
     }
 
@@ -146,7 +146,7 @@ impl Client {
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = clean(program.as_ref());
         for (name, _) in std::env::vars_os() {
-            if ["VAULT_", "BAO_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
+            if ["VAULT_", "BAO_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 command.env_remove(name);
             }
         }
@@ -286,7 +286,7 @@ impl Connection {
 impl Reply {
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
-        headers.find(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
     pub fn text(&self) -> String {
@@ -316,8 +316,8 @@ impl Reply {
 }
 
 impl std::fmt::Debug for Reply {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{} {}", self.status, self.text())
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.status, self.text())
     }
 }
 

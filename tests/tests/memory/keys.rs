@@ -16,15 +16,15 @@ fn keys_are_locked_and_excluded_from_dumps() {
     assert!(!daemon.log().contains("memory cannot be locked"), "raise the limit with ulimit -l");
     let keys = KeyFiles::of(&node);
     for (name, key) in [("disk", keys.disk_key.expose()), ("data", keys.keyring.newest().bytes)] {
-        let found = Trace::of(key).matches_in(daemon.pid()).unwrap();
-        assert!(found.iter().any(|place| place.is_guarded), "the {name} key: {found:?}");
+        let matches = Trace::of(key).matches_in(daemon.pid()).unwrap();
+        assert!(matches.iter().any(|hit| hit.is_guarded), "the {name} key: {matches:?}");
     }
     for region in regions(daemon.pid()).unwrap() {
-        let has = |wanted: &str| region.flags.iter().any(|flag| flag == wanted);
-        assert_eq!(has("wf"), has("lo"), "guarded pages should be locked: {}", region.line);
+        let has_flag = |name: &str| region.flags.iter().any(|flag| flag == name);
+        assert_eq!(has_flag("wf"), has_flag("lo"), "guarded pages should be locked: {}", region.line);
         assert_eq!(
-            has("wf"),
-            has("dd"),
+            has_flag("wf"),
+            has_flag("dd"),
             "guarded pages should be excluded from dumps: {}",
             region.line
         );
@@ -49,8 +49,8 @@ fn destroyed_data_key_is_erased_from_memory() {
     );
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("one epoch is left", || {
-        let ring = KeyFiles::of(&node).keyring;
-        ring.newest().epoch.0 == 2 && ring.epochs().count() == 1
+        let keyring = KeyFiles::of(&node).keyring;
+        keyring.newest().epoch.0 == 2 && keyring.epochs().count() == 1
     });
     wait_until_none("traces of the old data key", || find_traces(&daemon, &old));
     daemon.stop();

@@ -14,10 +14,10 @@ use rustix::process::Signal;
 /// An unprivileged UID, which does not need an account.
 const UNPRIVILEGED_UID: u32 = 61_238;
 
-/// Wraps `command` in a shell that runs `first` before it.
-fn after(first: &str, command: &Command) -> Command {
+/// Wraps `command` in a shell that runs `setup` before it.
+fn after(setup: &str, command: &Command) -> Command {
     let mut shell = clean(Path::new("sh"));
-    shell.args(["-c", &format!("{first}; exec \"$0\" \"$@\"")]);
+    shell.args(["-c", &format!("{setup}; exec \"$0\" \"$@\"")]);
     shell.arg(command.get_program()).args(command.get_args());
     shell
 }
@@ -26,8 +26,8 @@ fn after(first: &str, command: &Command) -> Command {
 #[test]
 fn crashing_daemon_never_dumps_core() {
     let node = Node::for_test();
-    let unlimited = "ulimit -c unlimited 2>/dev/null || ulimit -c $(ulimit -Hc)";
-    let mut command = after(unlimited, &node.cofferd());
+    let raise_limit = "ulimit -c unlimited 2>/dev/null || ulimit -c $(ulimit -Hc)";
+    let mut command = after(raise_limit, &node.cofferd());
     // With a plain core pattern, a dump would be written to the working directory.
     command.current_dir(node.scratch().folder());
     let daemon = Daemon::start(&node, command);
@@ -36,12 +36,12 @@ fn crashing_daemon_never_dumps_core() {
     let core = limits.lines().find(|line| line.starts_with("Max core file size")).unwrap();
     let fields: Vec<&str> = core.split_whitespace().collect();
     assert_eq!(fields[4..6], ["0", "0"], "both the soft and hard limits should be 0: {core}");
-    let ended = daemon.stop_with(Signal::ABORT);
-    assert_eq!(ended.status.signal(), Some(Signal::ABORT.as_raw()));
-    assert!(!ended.status.core_dumped());
-    let left = fs::read_dir(node.scratch().folder()).unwrap().flatten();
-    let left = left.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    assert_eq!(left.filter(|name| name.starts_with("core")).collect::<Vec<_>>(), [""; 0]);
+    let exited = daemon.stop_with(Signal::ABORT);
+    assert_eq!(exited.status.signal(), Some(Signal::ABORT.as_raw()));
+    assert!(!exited.status.core_dumped());
+    let entries = fs::read_dir(node.scratch().folder()).unwrap().flatten();
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    assert_eq!(names.filter(|name| name.starts_with("core")).collect::<Vec<_>>(), [""; 0]);
 }
 
 /// A rootless daemon. Only its non-dumpable flag protects it from other processes of the same user.
@@ -66,8 +66,8 @@ fn rootless(node: &Node) -> Rootless {
     let mut command = node.cofferd_at(&cofferd);
     if is_root() {
         command.arg("--rootless");
-        let folder = node.scratch().folder();
-        std::os::unix::fs::chown(folder, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
+        let dir = node.scratch().folder();
+        std::os::unix::fs::chown(dir, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
     let log = fs::File::create(node.scratch().path("log")).unwrap();
     command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
@@ -97,19 +97,19 @@ fn same_user_cannot_read_daemon_memory() {
     for file in ["mem", "maps", "environ", "auxv", "io", "syscall", "stack"] {
         let run = reading(daemon.child.id(), file);
         assert!(run.code == Some(1) && run.stdout.is_empty(), "{file}: {run:?}");
-        let is_refused = ["Permission denied", "Operation not permitted"];
-        assert!(is_refused.iter().any(|text| run.stderr.contains(text)), "{file}: {run:?}");
+        let refusals = ["Permission denied", "Operation not permitted"];
+        assert!(refusals.iter().any(|text| run.stderr.contains(text)), "{file}: {run:?}");
     }
     let descriptors = reading(daemon.child.id(), "fd/0");
     assert_eq!(descriptors.code, Some(1), "{descriptors:?}");
     // As a control, check that an ordinary dumpable process can be read in the same way.
-    let mut other = clean(Path::new("sleep"));
-    let mut other = as_user(other.arg("1000")).spawn().unwrap();
+    let mut control = clean(Path::new("sleep"));
+    let mut control = as_user(control.arg("1000")).spawn().unwrap();
     wait_until("an ordinary process of the same user is readable", || {
-        reading(other.id(), "maps").code == Some(0)
+        reading(control.id(), "maps").code == Some(0)
     });
-    other.kill().unwrap();
-    other.wait().unwrap();
+    control.kill().unwrap();
+    control.wait().unwrap();
     let mode = fs::metadata(node.state_dir()).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o700);
 }

@@ -20,10 +20,10 @@ pub(crate) fn start_readable_daemon<'a>(node: &'a Node) -> Daemon<'a> {
 
 /// Finds a trace in the daemon and its helpers, excluding the tasks themselves.
 pub(crate) fn find_traces(daemon: &Daemon<'_>, trace: &Trace) -> Vec<MemoryMatch> {
-    let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
-    let own = program(daemon.pid()).expect("the daemon should be running");
-    let helpers = daemon.family().into_iter().map(|one| one.pid);
-    let helpers = helpers.filter(|pid| program(*pid).as_ref() == Some(&own));
+    let exe_path = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
+    let daemon_exe = exe_path(daemon.pid()).expect("the daemon should be running");
+    let helpers = daemon.family().into_iter().map(|process| process.pid);
+    let helpers = helpers.filter(|pid| exe_path(*pid).as_ref() == Some(&daemon_exe));
     // Ignore helpers that have exited in the meantime.
     helpers.flat_map(|pid| trace.matches_in(pid).unwrap_or_default()).collect()
 }
@@ -31,19 +31,19 @@ pub(crate) fn find_traces(daemon: &Daemon<'_>, trace: &Trace) -> Vec<MemoryMatch
 /// Waits until no trace remains, which allows time for the connection to close and free its
 /// buffers.
 #[track_caller]
-fn assert_no_traces(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
-    wait_until_none(&format!("traces of the value {when}"), || find_traces(daemon, trace));
+fn assert_no_traces(daemon: &Daemon<'_>, trace: &Trace, phase: &str) {
+    wait_until_none(&format!("traces of the value {phase}"), || find_traces(daemon, trace));
 }
 
 /// Asserts that the value is present in guarded pages and nowhere else.
 #[track_caller]
-fn assert_only_in_guarded_pages(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
-    let mut found = Vec::new();
-    wait_until_none(&format!("traces of the value outside guarded pages {when}"), || {
-        found = find_traces(daemon, trace);
-        found.iter().filter(|place| !place.is_guarded).cloned().collect()
+fn assert_only_in_guarded_pages(daemon: &Daemon<'_>, trace: &Trace, phase: &str) {
+    let mut matches = Vec::new();
+    wait_until_none(&format!("traces of the value outside guarded pages {phase}"), || {
+        matches = find_traces(daemon, trace);
+        matches.iter().filter(|hit| !hit.is_guarded).cloned().collect()
     });
-    assert!(!found.is_empty(), "{when}: the scan should find the value");
+    assert!(!matches.is_empty(), "{phase}: the scan should find the value");
 }
 
 fn refused(run: Run, text: &str) {
@@ -60,35 +60,35 @@ fn api_calls_leave_no_value_in_memory() {
     for size in SIZES {
         let trace = Trace::new();
         let value = trace.value(size);
-        let left =
-            |when: &str| assert_no_traces(&daemon, &trace, &format!("({size} bytes) {when}"));
-        let reading = |args: &[&str]| node.coffer_reading(args, &value);
-        reading(&["secret", "create", "db", "-"]).assert_ok();
-        left("after creating");
-        reading(&["secret", "rotate", "db", "-"]).assert_ok();
-        left("after rotating to the same value");
-        reading(&["secret", "rotate", "--force", "db", "-"]).assert_ok();
-        reading(&["secret", "rotate", "--activate=false", "--label", "blue", "db", "-"])
+        let assert_erased =
+            |phase: &str| assert_no_traces(&daemon, &trace, &format!("({size} bytes) {phase}"));
+        let run_with_value = |args: &[&str]| node.coffer_reading(args, &value);
+        run_with_value(&["secret", "create", "db", "-"]).assert_ok();
+        assert_erased("after creating");
+        run_with_value(&["secret", "rotate", "db", "-"]).assert_ok();
+        assert_erased("after rotating to the same value");
+        run_with_value(&["secret", "rotate", "--force", "db", "-"]).assert_ok();
+        run_with_value(&["secret", "rotate", "--activate=false", "--label", "blue", "db", "-"])
             .assert_ok();
-        left("after rotating");
-        refused(reading(&["secret", "create", "db", "-"]), "already exists");
-        refused(reading(&["secret", "create", "not*a*name", "-"]), "invalid name");
-        refused(reading(&["secret", "rotate", "missing", "-"]), "not found");
-        left("after rejected requests");
+        assert_erased("after rotating");
+        refused(run_with_value(&["secret", "create", "db", "-"]), "already exists");
+        refused(run_with_value(&["secret", "create", "not*a*name", "-"]), "invalid name");
+        refused(run_with_value(&["secret", "rotate", "missing", "-"]), "not found");
+        assert_erased("after rejected requests");
         assert_eq!(
             node.coffer(&["secret", "read", "db"]).assert_ok(),
             String::from_utf8_lossy(&value)
         );
-        left("after its value was read");
+        assert_erased("after its value was read");
         node.coffer(&["secret", "ls"]).assert_ok();
         node.coffer(&["secret", "inspect", "db"]).assert_ok();
         node.coffer(&["secret", "rollback", "db"]).assert_ok();
-        left("after reading and rolling back");
+        assert_erased("after reading and rolling back");
         node.coffer(&["secret", "destroy", "-f", "--version", "3", "db"]).assert_ok();
         node.coffer(&["secret", "rm", "db"]).assert_ok();
-        left("after removing");
+        assert_erased("after removing");
         configs(&node, &value);
-        left("after a config was shown and removed");
+        assert_erased("after a config was shown and removed");
     }
     daemon.stop();
 }
@@ -109,19 +109,19 @@ fn batch_create_and_key_rotation_leave_no_plaintext() {
     let node = Node::for_test();
     let daemon = start_readable_daemon(&node);
     let trace = Trace::new();
-    let folder = node.scratch().path("many");
-    fs::create_dir(&folder).unwrap();
-    for count in 0..100 {
-        fs::write(folder.join(format!("s{count}")), trace.value(30 + count * 100)).unwrap();
+    let dir = node.scratch().path("many");
+    fs::create_dir(&dir).unwrap();
+    for index in 0..100 {
+        fs::write(dir.join(format!("s{index}")), trace.value(30 + index * 100)).unwrap();
     }
-    node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).assert_ok();
+    node.coffer(&["secret", "create", "--from-dir", dir.to_str().unwrap()]).assert_ok();
     assert_no_traces(&daemon, &trace, "after a batch");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("the data key has been rotated", || {
-        let now = fs::read(&keyring).unwrap();
-        now != before && now.len() == before.len()
+        let current = fs::read(&keyring).unwrap();
+        current != before && current.len() == before.len()
     });
     assert_no_traces(&daemon, &trace, "after every value was re-encrypted");
     daemon.stop();
@@ -140,8 +140,8 @@ fn task_secrets_stay_only_in_guarded_pages() {
     node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).assert_ok();
     // The task repeatedly prints the file's length, which identifies the version.
     let script = "while :; do wc -c < /run/secrets/db; sleep 0.1; done";
-    let create = ["service", "create", "-q", "-d", "--name", "web", "--secret", "db", "--"];
-    node.coffer(&[&create[..], &["sh", "-c", script]].concat()).assert_ok();
+    let create_args = ["service", "create", "-q", "-d", "--name", "web", "--secret", "db", "--"];
+    node.coffer(&[&create_args[..], &["sh", "-c", script]].concat()).assert_ok();
     node.logs_with("web", "70000");
     assert_only_in_guarded_pages(&daemon, &first, "while a task reads it");
     node.coffer_reading(&["secret", "rotate", "db", "-"], &second.value(80_000)).assert_ok();
@@ -170,9 +170,9 @@ fn env_secret_is_erased_from_helper_processes() {
     // Use text, because an environment variable cannot hold arbitrary bytes.
     let trace = Trace::of(random_text().repeat(9).as_bytes());
     node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).assert_ok();
-    let create = ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
+    let create_args = ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
     let command = ["--", "sh", "-c", "echo ${#DB}; exec sleep 1000"];
-    node.coffer(&[&create[..], &command].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &command].concat()).assert_ok();
     node.logs_with("web", "70000");
     assert_only_in_guarded_pages(&daemon, &trace, "while a command has it in its environment");
     daemon.stop();
@@ -184,31 +184,31 @@ fn env_secret_is_erased_from_helper_processes() {
 fn scanner_finds_fragments_in_any_encoding() {
     let trace = Trace::new();
     let value = trace.value(300);
-    let own = std::process::id();
+    let pid = std::process::id();
     let hexadecimal: String = HEXLOWER.encode(&value);
     let pieces = [value[3..18].to_vec(), value[100..117].to_vec(), hexadecimal[7..22].into()];
-    for (count, piece) in pieces.iter().enumerate() {
+    for (index, piece) in pieces.iter().enumerate() {
         for shift in 0..8 {
             let mut memory = vec![0_u8; 64];
             memory[shift..shift + piece.len()].copy_from_slice(piece);
-            assert!(trace.first_in(&memory).is_some(), "piece {count} at {shift}");
+            assert!(trace.first_in(&memory).is_some(), "piece {index} at {shift}");
             assert!(
                 Trace::new().first_in(&memory).is_none(),
                 "an unrelated trace should not match"
             );
         }
     }
-    if may_read_memory_of(own) {
-        let seen = trace.matches_in(own).unwrap();
-        assert!(seen.iter().any(|place| place.region.contains("heap") || !place.is_guarded));
+    if may_read_memory_of(pid) {
+        let matches = trace.matches_in(pid).unwrap();
+        assert!(matches.iter().any(|hit| hit.region.contains("heap") || !hit.is_guarded));
         let guarded = Trace::new();
         let length = value.len();
         let pages = coffer_memory::Guarded::filled(length, |bytes| {
             bytes.copy_from_slice(&guarded.value(length));
         });
         let pages = pages.unwrap();
-        let seen = guarded.matches_in(own).unwrap();
-        assert_eq!(seen.iter().any(|place| place.is_guarded), pages.is_locked(), "{seen:?}");
+        let matches = guarded.matches_in(pid).unwrap();
+        assert_eq!(matches.iter().any(|hit| hit.is_guarded), pages.is_locked(), "{matches:?}");
     }
     black_box(value);
 }

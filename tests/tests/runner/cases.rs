@@ -55,13 +55,13 @@ async fn init_process_exits_with_the_command() {
 
 async fn only_three_descriptors_are_inherited() {
     // Deliberately omit `O_CLOEXEC`, as a careless library might.
-    let open = rustix::fs::OFlags::RDONLY;
-    let leaked = rustix::fs::open("/etc/passwd", open, rustix::fs::Mode::empty()).unwrap();
+    let flags = rustix::fs::OFlags::RDONLY;
+    let leaked = rustix::fs::open("/etc/passwd", flags, rustix::fs::Mode::empty()).unwrap();
     for user in [DYNAMIC, ROOT] {
-        let listed = task_stdout(shell(user, "ls -l /proc/self/fd | grep -v /proc/")).await;
-        let ends: Vec<&str> = listed.lines().filter_map(|l| l.split(' ').next_back()).collect();
-        assert_eq!(ends.len(), 4, "{listed}");
-        assert!(ends[1] == "/dev/null" && ends[2].starts_with("pipe:"), "{listed}");
+        let listing = task_stdout(shell(user, "ls -l /proc/self/fd | grep -v /proc/")).await;
+        let targets: Vec<&str> = listing.lines().filter_map(|line| line.split(' ').next_back()).collect();
+        assert_eq!(targets.len(), 4, "{listing}");
+        assert!(targets[1] == "/dev/null" && targets[2].starts_with("pipe:"), "{listing}");
     }
     drop(leaked);
 }
@@ -70,11 +70,11 @@ async fn daemon_process_state_is_not_inherited() {
     let script = "umask; ulimit -c; ulimit -Hc; pwd; cat /proc/self/oom_score_adj; \
                   cut -d ' ' -f 6 /proc/$$/stat; grep -E 'Sig(Blk|Ign)' /proc/self/status";
     let out = task_stdout(LaunchSpec { workdir: "/usr".into(), ..shell(DYNAMIC, script) }).await;
-    let none = "0000000000000000";
-    assert_eq!(out, format!("0022\n0\n0\n/usr\n0\n1\nSigBlk:\t{none}\nSigIgn:\t{none}\n"));
+    let empty_mask = "0000000000000000";
+    assert_eq!(out, format!("0022\n0\n0\n/usr\n0\n1\nSigBlk:\t{empty_mask}\nSigIgn:\t{empty_mask}\n"));
     // If the kernel supports keyrings, the task must hold only its own session keyring.
-    let rings = task_stdout(shell(DYNAMIC, "cat /proc/keys || true")).await;
-    assert!(!rings.contains("_uid"), "{rings}");
+    let keyrings = task_stdout(shell(DYNAMIC, "cat /proc/keys || true")).await;
+    assert!(!keyrings.contains("_uid"), "{keyrings}");
 }
 
 async fn environment_matches_the_spec() {
@@ -90,17 +90,17 @@ async fn environment_matches_the_spec() {
 }
 
 async fn secret_is_available_as_variable_and_file() {
-    let with = |file: &str, spec: LaunchSpec| {
+    let with_variable = |file: &str, spec: LaunchSpec| {
         let name = "PW".to_owned();
         let secret = "pw".to_owned();
         let variables = vec![SecretVariable { name, secret, file: file.to_owned() }];
         LaunchSpec { variables, ..spec }
     };
     for user in [DYNAMIC, ROOT] {
-        let out = task_stdout(with("s", shell(user, "echo $PW; cat /run/secrets/s"))).await;
+        let out = task_stdout(with_variable("s", shell(user, "echo $PW; cat /run/secrets/s"))).await;
         assert_eq!(out, format!("{SECRET}\n{SECRET}"));
     }
-    let error = start(&with("none", spec(DYNAMIC, &["true"]))).await.err().unwrap();
+    let error = start(&with_variable("none", spec(DYNAMIC, &["true"]))).await.err().unwrap();
     assert_eq!(
         error.to_string(),
         "secret pw cannot be an environment variable: its file cannot be read: No such file or directory (os error 2)"
@@ -110,11 +110,11 @@ async fn secret_is_available_as_variable_and_file() {
 async fn task_can_have_its_own_hostname() {
     let hostname = Some("web-1.example".to_owned());
     for user in [DYNAMIC, ROOT] {
-        let named = LaunchSpec { hostname: hostname.clone(), ..spec(user, &["uname", "-n"]) };
-        assert_eq!(task_stdout(named).await, "web-1.example\n");
+        let with_hostname = LaunchSpec { hostname: hostname.clone(), ..spec(user, &["uname", "-n"]) };
+        assert_eq!(task_stdout(with_hostname).await, "web-1.example\n");
     }
-    let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    assert_eq!(task_stdout(spec(DYNAMIC, &["uname", "-n"])).await, format!("{own}\n"));
+    let nodename = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    assert_eq!(task_stdout(spec(DYNAMIC, &["uname", "-n"])).await, format!("{nodename}\n"));
 }
 
 async fn exec_failures_are_reported() {
@@ -149,8 +149,8 @@ async fn missing_directory_is_reported() {
         error.to_string(),
         "working directory \"/no/such\": No such file or directory (os error 2)"
     );
-    let closed = LaunchSpec { workdir: "/root".into(), ..spec(DYNAMIC, &["true"]) };
-    let error = start(&closed).await.err().unwrap();
+    let forbidden = LaunchSpec { workdir: "/root".into(), ..spec(DYNAMIC, &["true"]) };
+    let error = start(&forbidden).await.err().unwrap();
     assert!(matches!(error, LaunchError::WorkingDirectory { .. }), "{error}");
     let file = rustix::fs::memfd_create("x", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
     let error = launch(&spec(DYNAMIC, &["true"]), file).await.err().unwrap();
@@ -159,8 +159,8 @@ async fn missing_directory_is_reported() {
 
 async fn large_output_is_delivered() {
     let script = "head -c 1048576 /dev/zero; head -c 1048576 /dev/zero >&2";
-    let end = run_task(shell(DYNAMIC, script)).await;
-    assert_eq!((end.out.len(), end.err.len()), (1 << 20, 1 << 20));
+    let finished = run_task(shell(DYNAMIC, script)).await;
+    assert_eq!((finished.out.len(), finished.err.len()), (1 << 20, 1 << 20));
     // A task that blocks on a full output pipe can still be stopped.
     let mut task = start(&spec(DYNAMIC, &["yes"])).await.unwrap();
     task.stop_handle().stop(15, Duration::from_secs(9)).await.unwrap();

@@ -31,8 +31,8 @@ const COPIES: &str = "/var/cache/coffer-runner-test-";
 pub(crate) fn program() -> &'static str {
     static PATH: OnceLock<String> = OnceLock::new();
     PATH.get_or_init(|| {
-        let own = std::env::current_exe().unwrap().display().to_string();
-        if own.starts_with(COPIES) { own } else { format!("{COPIES}{}", std::process::id()) }
+        let exe = std::env::current_exe().unwrap().display().to_string();
+        if exe.starts_with(COPIES) { exe } else { format!("{COPIES}{}", std::process::id()) }
     })
 }
 
@@ -67,22 +67,22 @@ pub(crate) const REFUSED: &str = "umount /run/secrets: 22\numount /run: 22\n\
 
 /// Gains all capabilities in new user and mount namespaces, and then tries to remove or remount the
 /// task's mounts.
-pub(crate) fn attack(more: &[String]) -> ExitCode {
+pub(crate) fn attack(extra_paths: &[String]) -> ExitCode {
     coffer_memory::sys::unshare_user().unwrap();
     coffer_memory::sys::unshare_mounts().unwrap();
     let errno_of =
-        |answer: Result<(), Errno>| answer.map_or_else(|errno| errno.raw_os_error(), |()| 0);
-    let usual = ["/run/secrets", "/run", "/proc", "/tmp"];
+        |result: Result<(), Errno>| result.map_or_else(|errno| errno.raw_os_error(), |()| 0);
+    let default_paths = ["/run/secrets", "/run", "/proc", "/tmp"];
     let unmount = |path: &str| {
-        let answer = rustix::mount::unmount(path, UnmountFlags::DETACH);
-        println!("umount {path}: {}", errno_of(answer));
+        let result = rustix::mount::unmount(path, UnmountFlags::DETACH);
+        println!("umount {path}: {}", errno_of(result));
     };
-    usual.into_iter().for_each(unmount);
+    default_paths.into_iter().for_each(unmount);
     for path in ["/run/secrets", "/run"] {
-        let answer = rustix::mount::mount_remount(path, MountFlags::BIND, c"");
-        println!("remount {path}: {}", errno_of(answer));
+        let result = rustix::mount::mount_remount(path, MountFlags::BIND, c"");
+        println!("remount {path}: {}", errno_of(result));
     }
-    more.iter().map(String::as_str).for_each(unmount);
+    extra_paths.iter().map(String::as_str).for_each(unmount);
     ExitCode::SUCCESS
 }
 
@@ -110,8 +110,8 @@ pub(crate) fn secrets(user: TaskUser) -> OwnedFd {
     rustix::mount::fsconfig_create(context.as_fd()).unwrap();
     let flags = FsMountFlags::FSMOUNT_CLOEXEC;
     let mount = rustix::mount::fsmount(context.as_fd(), flags, MountAttrFlags::empty()).unwrap();
-    let open = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(&mount, "s", open, Mode::RUSR).unwrap();
+    let open_flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let file = rustix::fs::openat(&mount, "s", open_flags, Mode::RUSR).unwrap();
     rustix::io::write(&file, SECRET.as_bytes()).unwrap();
     let owner = match user {
         TaskUser::Dynamic { uid, .. } => uid,
@@ -128,9 +128,9 @@ pub(crate) fn secrets(user: TaskUser) -> OwnedFd {
 pub(crate) fn silent_mount() -> Option<(OwnedFd, fs::File)> {
     let device = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
-    let number = device.as_raw_fd().to_string();
+    let fd = device.as_raw_fd().to_string();
     let options =
-        [("fd", number.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")];
+        [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")];
     for (key, value) in options {
         rustix::mount::fsconfig_set_string(context.as_fd(), key, value).unwrap();
     }
@@ -156,9 +156,9 @@ pub(crate) async fn run_task(spec: LaunchSpec) -> FinishedTask {
     let TaskOutput { mut stdout, mut stderr } = task.take_output().unwrap();
     let mut out = String::new();
     let mut err = String::new();
-    let (a, b) = tokio::join!(stdout.read_to_string(&mut out), stderr.read_to_string(&mut err));
-    a.unwrap();
-    b.unwrap();
+    let (stdout_result, stderr_result) = tokio::join!(stdout.read_to_string(&mut out), stderr.read_to_string(&mut err));
+    stdout_result.unwrap();
+    stderr_result.unwrap();
     FinishedTask { exit: task.wait().await, out, err }
 }
 

@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 use coffer_tests::wait::WAIT_TIMEOUT;
 
 /// Polls until a condition holds.
-pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
+pub(crate) async fn until(description: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{what}");
+    while !condition() {
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{description}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
 /// Returns the other processes whose command line contains `text`.
 pub(crate) fn processes_with(text: &str) -> Vec<u32> {
-    let own = std::process::id();
+    let current_pid = std::process::id();
     let pids = fs::read_dir("/proc").unwrap().flatten();
     pids.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|pid| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            *pid != own && String::from_utf8_lossy(&line).contains(text)
+            *pid != current_pid && String::from_utf8_lossy(&line).contains(text)
         })
         .collect()
 }

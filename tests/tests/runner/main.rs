@@ -39,7 +39,7 @@ fn main() -> ExitCode {
 
 /// Lists, ignores or runs the tests that the arguments select, as the standard harness would.
 fn run_selected(arguments: &[String]) -> ExitCode {
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
     let mut filters = Vec::new();
     let mut skipped = Vec::new();
     let mut rest = arguments.iter().map(String::as_str);
@@ -54,14 +54,14 @@ fn run_selected(arguments: &[String]) -> ExitCode {
     let mut selected = [cases::CASES, reach::CASES, stops::CASES].concat();
     selected.retain(|(name, _)| {
         let matches =
-            |filter: &&str| if has("--exact") { name == filter } else { name.contains(filter) };
+            |filter: &&str| if has_flag("--exact") { name == filter } else { name.contains(filter) };
         (filters.is_empty() || filters.iter().any(matches)) && !skipped.iter().any(matches)
     });
-    if has("--list") {
+    if has_flag("--list") {
         selected.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
-    if has("--bench") || !needs::runs_ignored_tests() {
+    if has_flag("--bench") || !needs::runs_ignored_tests() {
         println!("\nrunning {} tests", selected.len());
         for (name, _) in &selected {
             println!("test {name} ... ignored, needs root: run .ci/run");
@@ -77,8 +77,8 @@ fn run_selected(arguments: &[String]) -> ExitCode {
 /// Runs the cases, and reports in the format of the standard harness.
 fn run(cases: &[(&str, Case)]) -> ExitCode {
     // Become non-dumpable, like the daemon.
-    let hardened = rustix::process::DumpableBehavior::NotDumpable;
-    rustix::process::set_dumpable_behavior(hardened).unwrap();
+    let behavior = rustix::process::DumpableBehavior::NotDumpable;
+    rustix::process::set_dumpable_behavior(behavior).unwrap();
     // Share one runtime, because shutting it down would cancel the task that reaps the last helper.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     println!("\nrunning {} tests", cases.len());

@@ -43,8 +43,8 @@ async fn namespace_root_is_unprivileged_on_the_host() {
     let mut task = start(&shell(ROOT, "cat /proc/self/status; exec sleep 1000")).await.unwrap();
     let mut output = task.take_output().unwrap().stdout;
     let mut bytes = vec![0; 4096];
-    let read = output.read(&mut bytes).await.unwrap();
-    let status = String::from_utf8_lossy(&bytes[..read]).into_owned();
+    let count = output.read(&mut bytes).await.unwrap();
+    let status = String::from_utf8_lossy(&bytes[..count]).into_owned();
     assert_eq!(field(&status, "Uid"), "0\t0\t0\t0");
     assert_eq!(field(&status, "Gid"), "0\t0\t0\t0");
     assert_eq!(field(&status, "Groups"), "");
@@ -63,18 +63,18 @@ async fn run_contains_only_secrets() {
     // The host's mounts under /run still appear in the mount table, although the task cannot reach
     // them. Filter them out by device number.
     let device = |line: &str| line.split(' ').nth(2).map(str::to_owned);
-    let host = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
-    let host: Vec<_> = host.lines().map(device).collect();
+    let mountinfo = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
+    let host_devices: Vec<_> = mountinfo.lines().map(device).collect();
     for user in [DYNAMIC, ROOT] {
         let out = task_stdout(shell(user, "ls -A /run /run/secrets; cat /run/secrets/s")).await;
         assert_eq!(out, format!("/run:\nsecrets\n\n/run/secrets:\ns\n{SECRET}"));
-        let flags = task_stdout(shell(user, "grep ' /run' /proc/self/mountinfo")).await;
-        let own: Vec<_> = flags.lines().filter(|line| !host.contains(&device(line))).collect();
-        for line in &own {
+        let mounts = task_stdout(shell(user, "grep ' /run' /proc/self/mountinfo")).await;
+        let task_mounts: Vec<_> = mounts.lines().filter(|line| !host_devices.contains(&device(line))).collect();
+        for line in &task_mounts {
             let options = line.split(' ').nth(5).unwrap();
             assert!(options.starts_with("ro,nosuid,nodev,noexec"), "{line}");
         }
-        assert_eq!(own.len(), 2, "{flags}");
+        assert_eq!(task_mounts.len(), 2, "{mounts}");
     }
 }
 
@@ -97,8 +97,8 @@ async fn secrets_cannot_be_unmounted_or_written() {
     ];
     for user in [DYNAMIC, ROOT] {
         for attempt in attempts {
-            let end = run_task(shell(user, attempt)).await;
-            assert!(!matches!(end.exit, TaskExit::Exited(0 | 127)), "{user:?} {attempt}");
+            let finished = run_task(shell(user, attempt)).await;
+            assert!(!matches!(finished.exit, TaskExit::Exited(0 | 127)), "{user:?} {attempt}");
         }
         assert_eq!(task_stdout(spec(user, &[program(), "attack"])).await, REFUSED);
     }
@@ -133,11 +133,11 @@ async fn resolv_conf_is_present_and_read_only() {
     let script =
         "cat /etc/resolv.conf; find /run | sort; (echo x >> /run/names/below/file) 2> /dev/null";
     for user in [DYNAMIC, ROOT] {
-        let end = run_task(shell(user, script)).await;
-        let found = "/run\n/run/names\n/run/names/below\n/run/names/below/file\n";
+        let finished = run_task(shell(user, script)).await;
+        let resolver_paths = "/run\n/run/names\n/run/names/below\n/run/names/below/file\n";
         let secrets = "/run/secrets\n/run/secrets/s\n";
-        assert_eq!(end.out, format!("resolver\n{found}{secrets}"));
-        assert_ne!(end.exit, TaskExit::Exited(0));
+        assert_eq!(finished.out, format!("resolver\n{resolver_paths}{secrets}"));
+        assert_ne!(finished.exit, TaskExit::Exited(0));
     }
 }
 
@@ -146,15 +146,15 @@ async fn task_sees_only_its_own_processes() {
         task_stdout(shell(DYNAMIC, "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; echo $$")).await;
     assert_eq!(out, "3\n2\n", "expected init, the shell and ls");
     for kind in ["pid", "mnt", "ipc"] {
-        let own = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
-        let theirs =
+        let host_ns = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
+        let task_ns =
             task_stdout(spec(DYNAMIC, &["readlink", &format!("/proc/self/ns/{kind}")])).await;
-        assert_ne!(theirs.trim_end(), own.to_str().unwrap(), "{kind}");
+        assert_ne!(task_ns.trim_end(), host_ns.to_str().unwrap(), "{kind}");
     }
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let path = format!("/proc/{}/ns/pid", prepared.init_pid());
-    let announced = std::fs::read_link(path).unwrap();
-    assert_ne!(announced, std::fs::read_link("/proc/self/ns/pid").unwrap());
+    let init_ns = std::fs::read_link(path).unwrap();
+    assert_ne!(init_ns, std::fs::read_link("/proc/self/ns/pid").unwrap());
     drop(prepared);
 }
 
@@ -164,25 +164,25 @@ async fn task_cannot_reach_its_init_process() {
         let out = task_stdout(shell(user, "kill -9 1; sleep 0.05; kill -TERM 1; echo here")).await;
         assert_eq!(out, "here\n");
         for file in ["environ", "maps", "exe", "fd/0", "mem", "root/etc/passwd"] {
-            let end = run_task(shell(user, &format!("head -c1 /proc/1/{file}"))).await;
-            assert_eq!(end.exit, TaskExit::Exited(1), "{file}: {}", end.err);
+            let finished = run_task(shell(user, &format!("head -c1 /proc/1/{file}"))).await;
+            assert_eq!(finished.exit, TaskExit::Exited(1), "{file}: {}", finished.err);
         }
     }
 }
 
 async fn temporary_directories_are_private() {
-    for place in ["/tmp", "/var/tmp", "/dev/shm"] {
-        let marker = format!("{place}/coffer-runner-{}", mark());
+    for dir in ["/tmp", "/var/tmp", "/dev/shm"] {
+        let marker = format!("{dir}/coffer-runner-{}", mark());
         std::fs::File::create(&marker).unwrap().write_all(b"host").unwrap();
-        let script = format!("ls -A {place}; echo x > {place}/from-task; cat {place}/from-task");
-        assert_eq!(task_stdout(shell(DYNAMIC, &script)).await, "x\n", "{place}");
+        let script = format!("ls -A {dir}; echo x > {dir}/from-task; cat {dir}/from-task");
+        assert_eq!(task_stdout(shell(DYNAMIC, &script)).await, "x\n", "{dir}");
         std::fs::remove_file(&marker).unwrap();
-        assert!(!std::path::Path::new(place).join("from-task").exists());
+        assert!(!std::path::Path::new(dir).join("from-task").exists());
     }
     assert_eq!(task_stdout(shell(DYNAMIC, "ls -A /dev/pts")).await, "ptmx\n");
     assert_eq!(task_stdout(shell(DYNAMIC, "echo x > /dev/null; ls /sys > /dev/null")).await, "");
-    let full = run_task(shell(DYNAMIC, "head -c 100m /dev/zero > /tmp/full")).await;
-    assert_eq!(full.exit, TaskExit::Exited(1), "{}", full.err);
+    let finished = run_task(shell(DYNAMIC, "head -c 100m /dev/zero > /tmp/full")).await;
+    assert_eq!(finished.exit, TaskExit::Exited(1), "{}", finished.err);
 }
 
 async fn hidden_directories_are_empty() {
@@ -198,8 +198,8 @@ async fn hidden_directories_are_empty() {
         assert_eq!(out, format!("{REFUSED}umount {}: 22\n", directory.display()));
     }
     std::fs::remove_dir_all(&directory).unwrap();
-    let gone = start(&LaunchSpec { hide: vec![directory.clone()], ..shell(DYNAMIC, "true") }).await;
-    let text = gone.err().unwrap().to_string();
+    let result = start(&LaunchSpec { hide: vec![directory.clone()], ..shell(DYNAMIC, "true") }).await;
+    let text = result.err().unwrap().to_string();
     let expected = format!(
         "hiding a directory: {}: No such file or directory (os error 2)",
         directory.display()

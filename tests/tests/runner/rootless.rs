@@ -45,9 +45,9 @@ async fn task_has_no_privileges() {
     let numbers: Vec<&str> = map.split_whitespace().collect();
     assert_eq!(numbers[0], "0");
     assert_eq!(numbers[2], "1");
-    let own = std::fs::read_link("/proc/self/ns/user").unwrap();
-    let theirs = task_stdout(spec(USER, &["readlink", "/proc/self/ns/user"])).await;
-    assert_ne!(theirs.trim_end(), own.to_str().unwrap());
+    let daemon_ns = std::fs::read_link("/proc/self/ns/user").unwrap();
+    let task_ns = task_stdout(spec(USER, &["readlink", "/proc/self/ns/user"])).await;
+    assert_ne!(task_ns.trim_end(), daemon_ns.to_str().unwrap());
 }
 
 // Covers case 4 in docs/attacks.md.
@@ -66,8 +66,8 @@ async fn nothing_can_be_unmounted() {
         "chmod 777 /run/secrets/s",
     ];
     for attempt in attempts {
-        let end = run_task(shell(USER, attempt)).await;
-        assert!(!matches!(end.exit, TaskExit::Exited(0 | 127)), "{attempt}");
+        let finished = run_task(shell(USER, attempt)).await;
+        assert!(!matches!(finished.exit, TaskExit::Exited(0 | 127)), "{attempt}");
     }
     assert_eq!(task_stdout(spec(USER, &[program(), "attack"])).await, REFUSED);
 }
@@ -76,8 +76,8 @@ async fn the_daemons_directories_are_hidden() {
     // Any non-empty directory will do, regardless of its owner.
     let path = "/usr/share";
     let hide = vec![path.into()];
-    let shown = task_stdout(LaunchSpec { hide, ..spec(USER, &["ls", "-A", path]) }).await;
-    assert_eq!(shown, "");
+    let listing = task_stdout(LaunchSpec { hide, ..spec(USER, &["ls", "-A", path]) }).await;
+    assert_eq!(listing, "");
     let hide = vec![path.into()];
     let out = task_stdout(LaunchSpec { hide, ..spec(USER, &[program(), "attack", path]) }).await;
     assert_eq!(out, format!("{REFUSED}umount {path}: 22\n"));
@@ -92,8 +92,8 @@ async fn task_cannot_reach_the_daemon() {
     assert_eq!(out, "3\nhere\n");
     for file in ["environ", "maps", "exe", "fd/0", "mem", "root/etc/passwd"] {
         for prefix in ["", "unshare -Ur "] {
-            let end = run_task(shell(USER, &format!("{prefix}head -c1 /proc/1/{file}"))).await;
-            assert_eq!(end.exit, TaskExit::Exited(1), "{file}: {}", end.err);
+            let finished = run_task(shell(USER, &format!("{prefix}head -c1 /proc/1/{file}"))).await;
+            assert_eq!(finished.exit, TaskExit::Exited(1), "{file}: {}", finished.err);
         }
     }
 }
@@ -113,10 +113,10 @@ async fn task_is_lost_when_its_helper_is_killed() {
 }
 
 async fn rootless_daemon_cannot_run_tasks_as_other_users() {
-    let mut other = spec(USER, &["true"]);
-    other.user = DYNAMIC;
+    let mut other_spec = spec(USER, &["true"]);
+    other_spec.user = DYNAMIC;
     let secrets = secrets(USER);
-    let error = launch(&other, secrets).await.err().unwrap();
+    let error = launch(&other_spec, secrets).await.err().unwrap();
     assert!(matches!(error, LaunchError::LaunchStep { .. }), "{error}");
 }
 
@@ -133,8 +133,8 @@ async fn many_tasks_leave_nothing_behind() {
 
 async fn unprivileged_daemon_gets_a_clear_error() {
     for user in [USER, DYNAMIC, ROOT] {
-        let nothing = rustix::fs::memfd_create("x", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        let error = launch(&spec(user, &["true"]), nothing).await.err().unwrap();
+        let empty_file = rustix::fs::memfd_create("x", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        let error = launch(&spec(user, &["true"]), empty_file).await.err().unwrap();
         assert_eq!(
             error.to_string(),
             "creating PID and IPC namespaces: unshare: Operation not permitted (os error 1)"

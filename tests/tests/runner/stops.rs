@@ -84,10 +84,10 @@ async fn stop_kills_after_the_grace_period() {
     task.stop_handle().stop(15, Duration::from_secs(30)).await.unwrap();
     task.stop_handle().stop(15, Duration::from_millis(200)).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     // The second, shorter grace period applies. The upper bound is loose because the machine may be
     // busy.
-    assert!((200..25_000).contains(&took.as_millis()), "{took:?}");
+    assert!((200..25_000).contains(&elapsed.as_millis()), "{elapsed:?}");
 }
 
 async fn stopping_a_task_as_it_exits_is_safe() {
@@ -96,8 +96,8 @@ async fn stopping_a_task_as_it_exits_is_safe() {
         tokio::time::sleep(Duration::from_micros(micros)).await;
         let stopped = task.stop_handle().stop(15, Duration::from_secs(5)).await;
         let exit = task.wait().await;
-        let ends = [TaskExit::Exited(4), TaskExit::Signalled(15)];
-        assert!(ends.contains(&exit), "{micros} us: {exit:?}, {stopped:?}");
+        let expected = [TaskExit::Exited(4), TaskExit::Signalled(15)];
+        assert!(expected.contains(&exit), "{micros} us: {exit:?}, {stopped:?}");
     }
 }
 
@@ -214,17 +214,17 @@ async fn many_tasks_leave_nothing_behind() {
 }
 
 async fn rootless_cases_pass() {
-    let as_somebody = |command: &mut Command| {
+    let drop_privileges = |command: &mut Command| {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     };
-    needs::user_namespaces(as_somebody);
-    let somebody = UNPRIVILEGED_UID.to_string();
+    needs::user_namespaces(drop_privileges);
+    let uid = UNPRIVILEGED_UID.to_string();
     let namespaces: &[&str] = &["unshare", "--user", "--map-root-user", "--mount"];
-    for (prefix, table) in [(namespaces, "inside-user-namespace"), (&[], "without-privilege")] {
+    for (prefix, mode) in [(namespaces, "inside-user-namespace"), (&[], "without-privilege")] {
         let output = Command::new("setpriv")
-            .args(["--reuid", &somebody, "--regid", &somebody, "--clear-groups"])
+            .args(["--reuid", &uid, "--regid", &uid, "--clear-groups"])
             .args(prefix)
-            .args([program(), table])
+            .args([program(), mode])
             .current_dir("/")
             .output()
             .unwrap();
@@ -253,10 +253,10 @@ async fn health_check_stops_on_timeout_or_task_exit() {
     let mut task = start(&LaunchSpec { test, ..spec(DYNAMIC, &["sleep", "1000"]) }).await.unwrap();
     let mut prober = task.prober();
     assert_eq!(prober.probe(Duration::from_millis(50)).await, Ok(ProbeOutcome::Late));
-    let stop = task.stop_handle();
-    let (probed, stopped) = tokio::join!(prober.probe(probe_timeout), stop.signal(9));
+    let handle = task.stop_handle();
+    let (probe_result, stop_result) = tokio::join!(prober.probe(probe_timeout), handle.signal(9));
     assert_eq!(
-        (probed, stopped),
+        (probe_result, stop_result),
         (Err(StopError::Ended), Ok(())),
         "the probe should stop with the task"
     );

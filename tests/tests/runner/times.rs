@@ -11,17 +11,17 @@ use crate::inspect::{field, parent_of};
 pub(crate) fn time_launches() -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let mut took = Vec::new();
+        let mut timings = Vec::new();
         for _ in 0..200 {
-            let start_at = Instant::now();
+            let launched_at = Instant::now();
             let mut task = start(&spec(DYNAMIC, &["/bin/true"])).await.unwrap();
-            let started = start_at.elapsed();
+            let startup_time = launched_at.elapsed();
             task.wait().await;
-            took.push((started, start_at.elapsed()));
+            timings.push((startup_time, launched_at.elapsed()));
         }
-        took.sort();
-        println!("p50 (started, reaped) {:?}, p99 {:?}", took[100], took[198]);
-        let at = Instant::now();
+        timings.sort();
+        println!("p50 (started, reaped) {:?}, p99 {:?}", timings[100], timings[198]);
+        let batch_start = Instant::now();
         let spec = spec(DYNAMIC, &["sleep", "1000"]);
         let tasks = (0..100).map(|_| {
             let spec = spec.clone();
@@ -32,21 +32,21 @@ pub(crate) fn time_launches() -> ExitCode {
         for task in tasks {
             running.push(task.await.unwrap().unwrap());
         }
-        println!("100 at once: {:?}", at.elapsed());
+        println!("100 at once: {:?}", batch_start.elapsed());
         let init = running[0].init_pid();
         for pid in [parent_of(init), init] {
             let status = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
             let fields = ["Rss", "Pss", "Private_Dirty"].map(|name| field(&status, name));
             println!("{pid}: {fields:?}");
         }
-        let at = Instant::now();
+        let batch_start = Instant::now();
         for task in &running {
             task.stop_handle().stop(9, Duration::from_secs(1)).await.unwrap();
         }
         for task in &mut running {
             task.wait().await;
         }
-        println!("100 stopped: {:?}", at.elapsed());
+        println!("100 stopped: {:?}", batch_start.elapsed());
     });
     ExitCode::SUCCESS
 }

@@ -58,13 +58,13 @@ pub async fn create(manager: &Manager) -> Result<(), String> {
     for key in 0..KEYS {
         let draft = draft(&name(key));
         let start = stage().moment();
-        let made =
+        let created =
             manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]).await;
-        let made = made.map_err(|error| format!("cannot create a register: {error}"))?;
-        let answer = Some(CallResult { version: 1, index: made.index });
+        let created = created.map_err(|error| format!("cannot create a register: {error}"))?;
+        let result = Some(CallResult { version: 1, index: created.index });
         let end = stage().moment();
-        let what = CallKind::Write { value: 0, answer };
-        lock(&stage().calls).push(Call { client: 0, manager: 0, key, start, end, what });
+        let kind = CallKind::Write { value: 0, answer: result };
+        lock(&stage().calls).push(Call { client: 0, manager: 0, key, start, end, what: kind });
     }
     Ok(())
 }
@@ -107,33 +107,33 @@ impl Client {
         Some(Self { manager: stage().manager(node)?, node })
     }
 
-    fn call(&self, key: usize, start: u64, what: CallKind) -> Call {
-        Call { client: self.node, manager: self.node, key, start, end: u64::MAX, what }
+    fn call(&self, key: usize, start: u64, kind: CallKind) -> Call {
+        Call { client: self.node, manager: self.node, key, start, end: u64::MAX, what: kind }
     }
 
     /// Writes a value that no client has written before to the config `key`.
     async fn write(&self, key: usize) {
         let value = stage().values.fetch_add(1, Ordering::Relaxed);
-        let at = {
+        let index = {
             let mut calls = lock(&stage().calls);
             calls.push(self.call(key, stage().moment(), CallKind::Write { value, answer: None }));
             calls.len() - 1
         };
-        let id =
+        let random_id =
             || [coffer_fate::number().to_le_bytes(), coffer_fate::number().to_le_bytes()].concat();
         let request =
-            once_in(2).then(|| RequestId(id().try_into().expect("two u64 values are 16 bytes")));
-        let answer = if request.is_some() && once_in(2) {
+            once_in(2).then(|| RequestId(random_id().try_into().expect("two u64 values are 16 bytes")));
+        let result = if request.is_some() && once_in(2) {
             self.rotate_twice(key, value, request).await
         } else {
             self.rotate(key, value, request).await
         };
-        let Some(answer) = answer else { return };
+        let Some(result) = result else { return };
         stage().acknowledged.fetch_add(1, Ordering::Relaxed);
-        stage().note(|| format!("client {} wrote {value}: {answer:?}", self.node));
+        stage().note(|| format!("client {} wrote {value}: {result:?}", self.node));
         let mut calls = lock(&stage().calls);
-        calls[at].what = CallKind::Write { value, answer: Some(answer) };
-        calls[at].end = stage().moment();
+        calls[index].what = CallKind::Write { value, answer: Some(result) };
+        calls[index].end = stage().moment();
     }
 
     async fn rotate(
@@ -150,10 +150,10 @@ impl Client {
             expires: None,
         };
         let context = RequestContext { request, ..RequestContext::default() };
-        let writing =
+        let rotation =
             self.manager.rotate_secrets(context, Class::Config, vec![next], Readers::All, None);
-        let changed = timeout(CALL_TIMEOUT, writing).await.ok()?.ok()?;
-        Some(CallResult { version: changed.numbers[0], index: changed.index })
+        let response = timeout(CALL_TIMEOUT, rotation).await.ok()?.ok()?;
+        Some(CallResult { version: response.numbers[0], index: response.index })
     }
 
     /// Sends a request twice, like a client that timed out. It must take effect only once.
@@ -163,13 +163,13 @@ impl Client {
         value: u64,
         request: Option<RequestId>,
     ) -> Option<CallResult> {
-        let both = tokio::join!(self.rotate(key, value, request), self.rotate(key, value, request));
-        if let (Some(one), Some(other)) = both
-            && one.version != other.version
+        let results = tokio::join!(self.rotate(key, value, request), self.rotate(key, value, request));
+        if let (Some(first), Some(second)) = results
+            && first.version != second.version
         {
-            stage().record_violation(format!("one request created both {one:?} and {other:?}"));
+            stage().record_violation(format!("one request created both {first:?} and {second:?}"));
         }
-        both.0.or(both.1)
+        results.0.or(results.1)
     }
 
     /// Reads the config `key`, and records the result in the call history.
@@ -180,19 +180,19 @@ impl Client {
             return stage().record_violation(format!("register {key} is gone"));
         };
         let version = config.current_version().expect("a register has a current version");
-        let opened = match self.manager.open_version(Class::Config, config.id, version) {
-            Ok(opened) => opened,
+        let plaintext = match self.manager.open_version(Class::Config, config.id, version) {
+            Ok(plaintext) => plaintext,
             // The data key for this version's epoch has not arrived yet.
             Err(error) => {
                 return stage().note(|| format!("client {}: {error}", self.node));
             }
         };
-        let text = std::str::from_utf8(opened.expose()).expect("the value is UTF-8");
+        let text = std::str::from_utf8(plaintext.expose()).expect("the value is UTF-8");
         let value = text.parse().expect("the value is a number");
-        let answer = CallResult { version: version.number, index: view.applied_index() };
-        stage().note(|| format!("client {} read {value}: {answer:?}", self.node));
-        let what = CallKind::Read { value, answer };
-        let call = Call { end: stage().moment(), ..self.call(key, start, what) };
+        let result = CallResult { version: version.number, index: view.applied_index() };
+        stage().note(|| format!("client {} read {value}: {result:?}", self.node));
+        let kind = CallKind::Read { value, answer: result };
+        let call = Call { end: stage().moment(), ..self.call(key, start, kind) };
         lock(&stage().calls).push(call);
     }
 }

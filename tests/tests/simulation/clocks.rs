@@ -25,16 +25,16 @@ pub fn check(world: &mut World<'_>) {
     if removal != Some(Ok(())) {
         return stage().record_violation(format!("cannot remove a secret: {removal:?}"));
     }
-    let wrong = match below(3) {
+    let skewed_nodes = match below(3) {
         0 => Vec::from_iter(stage().leader()),
         1 => managers[..managers.len().div_ceil(2).saturating_sub(1).max(1)].to_vec(),
         _ => stage().nodes().collect(),
     };
-    let is_majority = 2 * wrong.len() > managers.len();
+    let is_majority = 2 * skewed_nodes.len() > managers.len();
     let skew_ns = if once_in(3) { -JUMP_NS } else { JUMP_NS };
     let is_at_boot = once_in(2);
-    stage().note(|| format!("clocks {wrong:?} jump by {skew_ns} ns, at boot: {is_at_boot}"));
-    for node in &wrong {
+    stage().note(|| format!("clocks {skewed_nodes:?} jump by {skew_ns} ns, at boot: {is_at_boot}"));
+    for node in &skewed_nodes {
         stage().machines[*node].clock_skew.store(skew_ns, Ordering::Relaxed);
         if is_at_boot {
             faults::stop(world, *node);
@@ -92,8 +92,8 @@ async fn fill_trash(node: usize) -> Outcome {
 async fn set_time_back() -> Outcome {
     call(pick(&stage().managers()).ok_or("no manager runs")?, 30_000, async |daemon| {
         let manager = daemon.manager().map_err(chain)?;
-        let confirmed = manager.wall_time();
-        manager.set_time_back(RequestContext::default(), confirmed).await.map(drop).map_err(chain)
+        let confirmed_time = manager.wall_time();
+        manager.set_time_back(RequestContext::default(), confirmed_time).await.map(drop).map_err(chain)
     })
     .await
 }

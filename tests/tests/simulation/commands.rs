@@ -33,8 +33,8 @@ impl Shell {
 
     /// Returns a shell in which a command is sometimes interrupted.
     pub fn interruptible(node: usize) -> Self {
-        let most = if once_in(2) { 60 } else { 1_000 };
-        if once_in(5) { Self { node, limit_ms: below(most) } } else { Self::uninterrupted(node) }
+        let max_ms = if once_in(2) { 60 } else { 1_000 };
+        if once_in(5) { Self { node, limit_ms: below(max_ms) } } else { Self::uninterrupted(node) }
     }
 
     async fn run<T, F>(
@@ -49,8 +49,8 @@ impl Shell {
     {
         stage().note(|| format!("operator on {}: {name} {target}", self.node));
         let outcome = call(self.node, self.limit_ms, work).await;
-        let shown = outcome.as_ref().map(|_| ());
-        stage().note(|| format!("operator on {}: {name} {target}: {shown:?}", self.node));
+        let summary = outcome.as_ref().map(|_| ());
+        stage().note(|| format!("operator on {}: {name} {target}: {summary:?}", self.node));
         *lock(&stage().succeeded).entry(name).or_default() += u64::from(outcome.is_ok());
         outcome
     }
@@ -58,8 +58,8 @@ impl Shell {
     /// Runs `cluster init`, and creates the configs that the clients read and write.
     pub async fn init(self, autolock: bool) -> Outcome {
         self.run("init", "", async move |daemon| {
-            let founded = daemon.init(Addresses::default(), autolock, SettingsChange::default());
-            founded.await.map_err(chain)?.unlock_key.iter().for_each(save_unlock_key);
+            let init = daemon.init(Addresses::default(), autolock, SettingsChange::default());
+            init.await.map_err(chain)?.unlock_key.iter().for_each(save_unlock_key);
             clients::create(&*daemon.manager().map_err(chain)?).await
         })
         .await
@@ -67,16 +67,16 @@ impl Shell {
 
     /// Runs `cluster join-token` on a manager, and then `cluster join` on this machine.
     pub async fn join(self, manager: usize, role: Role) -> Outcome {
-        let ask = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
-        let tokens = call(manager, COMMAND_TIMEOUT_MS, ask).await?;
+        let fetch_tokens = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
+        let tokens = call(manager, COMMAND_TIMEOUT_MS, fetch_tokens).await?;
         let (name, token) = match role {
             Role::Manager => ("join-manager", tokens.manager),
             Role::Worker => ("join-worker", tokens.worker),
         };
         let remote = stage().addr(manager).to_string();
         self.run(name, "", async move |daemon| {
-            let joined = daemon.join(remote, token, Availability::Active, Addresses::default());
-            let (_, is_done) = joined.await.map_err(chain)?;
+            let join = daemon.join(remote, token, Availability::Active, Addresses::default());
+            let (_, is_done) = join.await.map_err(chain)?;
             if is_done { Ok(()) } else { Err("the join continues in the background".to_owned()) }
         })
         .await
@@ -87,8 +87,8 @@ impl Shell {
         let name = if role == Role::Manager { "promote" } else { "demote" };
         self.run(name, &label(id), async move |daemon| {
             let change = NodeChange { role: Some(role), ..NodeChange::default() };
-            let changed = daemon.update_node(RequestContext::default(), id.as_str(), change).await;
-            changed.map(drop).map_err(chain)
+            let result = daemon.update_node(RequestContext::default(), id.as_str(), change).await;
+            result.map(drop).map_err(chain)
         })
         .await
     }
@@ -96,8 +96,8 @@ impl Shell {
     /// Runs `node rm --force`.
     pub async fn remove(self, id: NodeId) -> Outcome {
         self.run("remove", &label(id), async move |daemon| {
-            let removed = daemon.remove_node(RequestContext::default(), id.as_str(), true).await;
-            removed.map(drop).map_err(chain)
+            let result = daemon.remove_node(RequestContext::default(), id.as_str(), true).await;
+            result.map(drop).map_err(chain)
         })
         .await
     }
@@ -115,8 +115,8 @@ impl Shell {
     pub async fn renew(self, id: NodeId) -> Outcome {
         self.run("renew", &label(id), async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
-            let requested = manager.request_renewal(RequestContext::default(), id.as_str()).await;
-            requested.map(drop).map_err(chain)
+            let result = manager.request_renewal(RequestContext::default(), id.as_str()).await;
+            result.map(drop).map_err(chain)
         })
         .await
     }
@@ -125,19 +125,19 @@ impl Shell {
     pub async fn reenroll(self, id: NodeId) -> Outcome {
         self.run("reenroll", &label(id), async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
-            let allowed = manager.reenroll(RequestContext::default(), id.as_str(), 86_400).await;
-            allowed.map(drop).map_err(chain)
+            let result = manager.reenroll(RequestContext::default(), id.as_str(), 86_400).await;
+            result.map(drop).map_err(chain)
         })
         .await
     }
 
     /// Runs `cluster ca --rotate`.
     pub async fn rotate_root(self) -> Outcome {
-        let wanted =
+        let options =
             RootRotationOptions { is_for_all: once_in(4), ..RootRotationOptions::default() };
         self.run("rotate-root", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
-            manager.rotate_root(RequestContext::default(), &wanted).await.map(drop).map_err(chain)
+            manager.rotate_root(RequestContext::default(), &options).await.map(drop).map_err(chain)
         })
         .await
     }
@@ -152,11 +152,11 @@ impl Shell {
     }
 
     /// Runs `cluster update --autolock`.
-    pub async fn set_autolock(self, is_on: bool) -> Outcome {
-        let name = if is_on { "autolock-on" } else { "autolock-off" };
+    pub async fn set_autolock(self, is_enabled: bool) -> Outcome {
+        let name = if is_enabled { "autolock-on" } else { "autolock-off" };
         let pending = self.run(name, "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
-            manager.set_autolock(RequestContext::default(), is_on).await.map_err(chain)
+            manager.set_autolock(RequestContext::default(), is_enabled).await.map_err(chain)
         });
         match pending.await? {
             Some(pending) => self.activate(pending).await,
@@ -175,9 +175,9 @@ impl Shell {
 
     /// Saves a pending unlock key for the operator and then activates it, in the same order as
     /// `coffer`.
-    async fn activate(self, pending: Locked) -> Outcome {
-        save_unlock_key(&pending);
-        let version = pending.version;
+    async fn activate(self, pending_key: Locked) -> Outcome {
+        save_unlock_key(&pending_key);
+        let version = pending_key.version;
         self.run("activate-unlock-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.activate_unlock_key(RequestContext::default(), version).await.map_err(chain)
@@ -187,8 +187,8 @@ impl Shell {
 }
 
 /// Saves an unlock key returned by a command, so that the operator can unlock managers with it.
-fn save_unlock_key(locked: &Locked) {
-    lock(&stage().unlock_keys).push(locked.key.to_text().to_string());
+fn save_unlock_key(unlock_key: &Locked) {
+    lock(&stage().unlock_keys).push(unlock_key.key.to_text().to_string());
 }
 
 /// Formats a node's ID and machine for the trace.

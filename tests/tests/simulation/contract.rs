@@ -27,8 +27,8 @@ pub fn check(world: &mut World<'_>) {
     world.operator.leaver().into_iter().for_each(|node| stop(world, node));
     if once_in(3) {
         // Keep a majority running, so that those nodes retain their in-memory state.
-        let kept = majority(&[]).unwrap_or_default();
-        stage().nodes().filter(|node| !kept.contains(node)).for_each(|node| stop(world, node));
+        let survivors = majority(&[]).unwrap_or_default();
+        stage().nodes().filter(|node| !survivors.contains(node)).for_each(|node| stop(world, node));
         world.pass(SURVIVOR_DELAY);
     } else {
         stage().nodes().for_each(|node| stop(world, node));
@@ -52,16 +52,16 @@ pub fn check(world: &mut World<'_>) {
     }
 }
 
-/// Returns a minimal set of machines that includes `given` and holds a majority of each voter set.
+/// Returns a minimal set of machines that includes `required` and holds a majority of each voter set.
 /// Managers whose logs are behind are preferred, and are listed first.
-fn majority(given: &[usize]) -> Option<Vec<usize>> {
+fn majority(required: &[usize]) -> Option<Vec<usize>> {
     let ledger = lock(&stage().ledger);
     let mut chosen = shuffled(stage().nodes());
     if !once_in(4) {
         chosen.sort_by_key(|node| ledger.last_index(*node));
     }
     ledger.has_majority(&chosen).then_some(())?;
-    for node in chosen.clone().into_iter().rev().filter(|node| !given.contains(node)) {
+    for node in chosen.clone().into_iter().rev().filter(|node| !required.contains(node)) {
         let others: Vec<usize> = chosen.iter().copied().filter(|other| *other != node).collect();
         if ledger.has_majority(&others) {
             chosen = others;
@@ -81,8 +81,8 @@ fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
     let order: Vec<usize> = bystanders.chain(majority.iter().copied()).collect();
     stage().note(|| format!("contract: starting {order:?}, of which {majority:?} must suffice"));
     for node in order {
-        let most = if once_in(4) { START_PAUSE_MS } else { 100 };
-        world.pass(Duration::from_millis(below(most)));
+        let max_ms = if once_in(4) { START_PAUSE_MS } else { 100 };
+        world.pass(Duration::from_millis(below(max_ms)));
         start(world, node);
     }
 }
@@ -92,9 +92,9 @@ fn accepts_write(world: &mut World<'_>) -> bool {
     // connection stays stuck until its keep-alive times out, so start the deadline after that.
     let connected_ms = now_ms().max(stage().lossy_until_ms.load(Ordering::Relaxed));
     let since = stage().moment();
-    let known = lock(&stage().calls).len();
+    let earlier_calls = lock(&stage().calls).len();
     let is_written = || {
-        let calls = &lock(&stage().calls)[known..];
+        let calls = &lock(&stage().calls)[earlier_calls..];
         calls.iter().any(|call| call.start > since && call.is_write() && call.answer().is_some())
     };
     let mut turn = 0;

@@ -36,8 +36,8 @@ impl Default for Disk {
 }
 
 impl Disk {
-    fn new(files: FaultyDisk, folders: Vec<Folders>) -> Self {
-        Self { files, folders: Arc::new(Mutex::new(folders)) }
+    fn new(files: FaultyDisk, dirs: Vec<Folders>) -> Self {
+        Self { files, folders: Arc::new(Mutex::new(dirs)) }
     }
 
     /// Returns the disk as it would be after the daemon is killed. Unflushed data is still
@@ -50,13 +50,13 @@ impl Disk {
     /// survives if `keeps_any` is set. Otherwise all unflushed data is lost.
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
         let outage = self.outage();
-        let folders = lock(&self.folders);
-        let (image, kept) = if keeps_any {
-            (outage.any_image(&mut SeededRng::new(coffer_fate::number() | 1)), pick(&folders))
+        let dirs = lock(&self.folders);
+        let (image, surviving_dirs) = if keeps_any {
+            (outage.any_image(&mut SeededRng::new(coffer_fate::number() | 1)), pick(&dirs))
         } else {
-            (outage.image(&[]), folders.first().cloned())
+            (outage.image(&[]), dirs.first().cloned())
         };
-        Self::new(image.into(), kept.into_iter().collect())
+        Self::new(image.into(), surviving_dirs.into_iter().collect())
     }
 
     /// Returns the number that identifies the current cluster directory. A node creates a new
@@ -72,17 +72,17 @@ impl Disk {
     }
 
     fn number(&self, name: &str) -> io::Result<u64> {
-        let folders = lock(&self.folders);
-        let found = folders.last().and_then(|now| now.get(name).copied());
-        found.ok_or_else(|| io::ErrorKind::NotFound.into())
+        let dirs = lock(&self.folders);
+        let number = dirs.last().and_then(|current| current.get(name).copied());
+        number.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn change(&self, what: String, change: impl FnOnce(&mut Folders)) {
-        stage().note(|| what);
-        let mut folders = lock(&self.folders);
-        let mut next = folders.last().cloned().unwrap_or_default();
+    fn change(&self, description: String, change: impl FnOnce(&mut Folders)) {
+        stage().note(|| description);
+        let mut dirs = lock(&self.folders);
+        let mut next = dirs.last().cloned().unwrap_or_default();
         change(&mut next);
-        folders.push(next);
+        dirs.push(next);
     }
 
     /// Returns the top-level files of the state directory.
@@ -92,8 +92,8 @@ impl Disk {
 
     fn locate(&self, path: &Path) -> io::Result<String> {
         let path = path.to_string_lossy();
-        let Some((folder, file)) = path.split_once('/') else { return Ok(path.into_owned()) };
-        Ok(format!("{}/{file}", self.number(folder)?))
+        let Some((dir, file)) = path.split_once('/') else { return Ok(path.into_owned()) };
+        Ok(format!("{}/{file}", self.number(dir)?))
     }
 }
 
@@ -118,21 +118,21 @@ impl Home for Disk {
     }
 
     fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
-        let read = self.locate(path).and_then(|file| self.files.read(&file));
-        let failed = |source| HomeError::Io { call: "read", path: path.to_owned(), source };
-        read.map(Zeroizing::new).map_err(failed)
+        let contents = self.locate(path).and_then(|file| self.files.read(&file));
+        let to_error = |source| HomeError::Io { call: "read", path: path.to_owned(), source };
+        contents.map(Zeroizing::new).map_err(to_error)
     }
 
-    fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
+    fn exchange(&self, first: &str, second: &str) -> io::Result<()> {
         let swapped =
-            [(one.to_owned(), self.number(other)?), (other.to_owned(), self.number(one)?)];
-        self.change(format!("exchange {one} and {other}"), |folders| folders.extend(swapped));
+            [(first.to_owned(), self.number(second)?), (second.to_owned(), self.number(first)?)];
+        self.change(format!("exchange {first} and {second}"), |dirs| dirs.extend(swapped));
         Ok(())
     }
 
     fn remove_all(&self, name: &str) -> io::Result<()> {
         self.number(name)?;
-        self.change(format!("remove {name}"), |folders| folders.retain(|other, _| other != name));
+        self.change(format!("remove {name}"), |dirs| dirs.retain(|dir_name, _| dir_name != name));
         Ok(())
     }
 }
@@ -155,9 +155,9 @@ impl Folder for Disk {
         if self.number(to).is_ok() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        self.change(format!("rename {from} to {to}"), |folders| {
-            folders.remove(from);
-            folders.insert(to.to_owned(), number);
+        self.change(format!("rename {from} to {to}"), |dirs| {
+            dirs.remove(from);
+            dirs.insert(to.to_owned(), number);
         });
         Ok(())
     }
@@ -168,16 +168,16 @@ impl Folder for Disk {
 
     fn flush(&self) -> io::Result<()> {
         self.top().flush()?;
-        let mut folders = lock(&self.folders);
-        let older = folders.len() - 1;
-        folders.drain(..older);
+        let mut dirs = lock(&self.folders);
+        let stale_count = dirs.len() - 1;
+        dirs.drain(..stale_count);
         Ok(())
     }
 
     fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
         if self.number(name).is_err() {
-            let new = [(name.to_owned(), stage().moment())];
-            self.change(format!("create {name}"), |folders| folders.extend(new));
+            let entry = [(name.to_owned(), stage().moment())];
+            self.change(format!("create {name}"), |dirs| dirs.extend(entry));
         }
         // Flush the parent directory, as the real implementation does.
         self.flush()?;
@@ -200,10 +200,10 @@ struct TracedFile {
     inner: Arc<dyn StoredFile>,
 }
 
-fn traced<T>(what: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
+fn traced<T>(operation: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
     stage().note(|| {
-        let failed = if result.is_ok() { "" } else { ", failed" };
-        format!("{what} {name}{failed}")
+        let suffix = if result.is_ok() { "" } else { ", failed" };
+        format!("{operation} {name}{suffix}")
     });
     result
 }
@@ -231,8 +231,8 @@ impl Folder for TracedFolder {
         self.inner.length(name)
     }
 
-    fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> io::Result<usize> {
-        self.inner.read_at(name, offset, into)
+    fn read_at(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.inner.read_at(name, offset, buffer)
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
@@ -266,8 +266,8 @@ impl Folder for TracedFolder {
 
 impl StoredFile for TracedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let what = format!("write {offset}+{} {:08x}", bytes.len(), digest_of(bytes));
-        traced(&what, &self.name, self.inner.write_at(offset, bytes))
+        let operation = format!("write {offset}+{} {:08x}", bytes.len(), digest_of(bytes));
+        traced(&operation, &self.name, self.inner.write_at(offset, bytes))
     }
 
     fn flush(&self) -> io::Result<()> {

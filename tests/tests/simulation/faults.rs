@@ -29,9 +29,9 @@ pub const FLUSH_MS: u64 = 2;
 pub const LATENCY: Duration = Duration::from_millis(5);
 const KINDS: u64 = 21;
 
-/// Injects faults for the duration `length`. The last faults are still active when this returns.
-pub fn inject_faults(world: &mut World<'_>, length: Duration) {
-    let end = world.sim.elapsed() + length;
+/// Injects faults for the duration `duration`. The last faults are still active when this returns.
+pub fn inject_faults(world: &mut World<'_>, duration: Duration) {
+    let end = world.sim.elapsed() + duration;
     loop {
         if once_in(2) {
             await_change(world);
@@ -66,14 +66,14 @@ fn await_change(world: &mut World<'_>) {
 }
 
 fn wait_until_faults_resume(world: &mut World<'_>) {
-    let is_over = || !stage().are_faults_paused.load(Ordering::Relaxed);
-    world.must("a manager leaves a calm cluster", FAULT_PAUSE_MAX, is_over);
+    let has_resumed = || !stage().are_faults_paused.load(Ordering::Relaxed);
+    world.must("a manager leaves a calm cluster", FAULT_PAUSE_MAX, has_resumed);
 }
 
 /// Picks the leader half of the time, and a random machine otherwise.
 fn victim() -> usize {
-    let any = stage().any();
-    if once_in(2) { stage().leader().unwrap_or(any) } else { any }
+    let random_node = stage().any();
+    if once_in(2) { stage().leader().unwrap_or(random_node) } else { random_node }
 }
 
 fn one(world: &mut World<'_>, kind: u64, victim: usize) {
@@ -140,14 +140,14 @@ fn cut_all_power(world: &mut World<'_>) {
     let acknowledged = || stage().acknowledged.load(Ordering::Relaxed);
     let before = acknowledged();
     world.until(ACKNOWLEDGED_WITHIN, || acknowledged() > before);
-    let keep_any = once_in(2);
-    stage().nodes().for_each(|node| cut_power(world, node, keep_any));
+    let keeps_any = once_in(2);
+    stage().nodes().for_each(|node| cut_power(world, node, keeps_any));
 }
 
 /// Slows down every disk, and then cuts power to all machines at once.
 fn cut_power_of_slow_disks(world: &mut World<'_>) {
-    let most = 50 + below(300);
-    stage().nodes().for_each(|node| stage().machines[node].flush_ms.store(most, Ordering::Relaxed));
+    let flush_ms = 50 + below(300);
+    stage().nodes().for_each(|node| stage().machines[node].flush_ms.store(flush_ms, Ordering::Relaxed));
     world.pass(Duration::from_millis(100 + below(1_000)));
     cut_all_power(world);
 }
@@ -190,8 +190,8 @@ pub fn heal(world: &mut World<'_>) {
         let machine = &stage().machines[node];
         machine.flush_ms.store(FLUSH_MS, Ordering::Relaxed);
         machine.clock_skew.store(0, Ordering::Relaxed);
-        let hangs = machine.flushes_until_ms.load(Ordering::Relaxed) > now_ms() + HANGS_MS;
-        if hangs || machine.is_disk_bad.load(Ordering::Relaxed) {
+        let is_hung = machine.flushes_until_ms.load(Ordering::Relaxed) > now_ms() + HANGS_MS;
+        if is_hung || machine.is_disk_bad.load(Ordering::Relaxed) {
             // Stop the node so that it restarts on a healthy disk. This models moving the data to a
             // new disk, or the same disk recovering.
             stop(world, node);

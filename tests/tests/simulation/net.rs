@@ -26,9 +26,9 @@ impl Listener for Port {
     fn accept(&self) -> BoxedFuture<io::Result<(Box<dyn Stream>, SocketAddr)>> {
         let listener = Arc::clone(&self.0);
         Box::pin(async move {
-            let (stream, from) = listener.accept().await?;
-            stage().note(|| format!("accept {from}"));
-            Ok((Resettable::boxed(stream), from))
+            let (stream, peer) = listener.accept().await?;
+            stage().note(|| format!("accept {peer}"));
+            Ok((Resettable::boxed(stream), peer))
         })
     }
 
@@ -66,9 +66,9 @@ impl AsyncRead for Resettable {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.live()?.poll_read(context, into)
+        self.live()?.poll_read(context, buffer)
     }
 }
 
@@ -98,9 +98,9 @@ impl Simulation for Simulated {
                 // would not advance.
                 std::future::pending::<()>().await;
             }
-            let dialled = TcpStream::connect(addr).await;
-            stage().note(|| format!("dial {addr}: {}", dialled.is_ok()));
-            Ok(Resettable::boxed(dialled?))
+            let stream = TcpStream::connect(addr).await;
+            stage().note(|| format!("dial {addr}: {}", stream.is_ok()));
+            Ok(Resettable::boxed(stream?))
         })
     }
 
@@ -118,9 +118,9 @@ impl Simulation for Simulated {
 
     fn flush_latency(&self) -> Duration {
         let Some(node) = stage().current() else { return Duration::ZERO };
-        let most = stage().machines[node].flush_ms.load(Ordering::Relaxed);
+        let max_ms = stage().machines[node].flush_ms.load(Ordering::Relaxed);
         // Make one flush in fifty much slower, to simulate a busy disk.
-        let millis = if once_in(50) { 10 * most } else { below(most + 1) };
+        let millis = if once_in(50) { 10 * max_ms } else { below(max_ms + 1) };
         stage().machines[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
         Duration::from_millis(millis)
     }

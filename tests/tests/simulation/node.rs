@@ -74,7 +74,7 @@ async fn unlock(daemon: &Daemon) -> Result<(), String> {
             Err(UnlockError::WrongKey) => {}
             // The operator made the node leave in the meantime.
             Err(UnlockError::NotInACluster) => return Ok(()),
-            unlocked => return unlocked.map_err(chain),
+            result => return result.map_err(chain),
         }
     }
     Err("the node is locked with a key that the operator never saw".to_owned())

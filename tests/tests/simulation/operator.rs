@@ -85,19 +85,19 @@ impl Operator {
     /// Picks a command that applies to the cluster according to one manager's node list, which may
     /// be outdated.
     fn choose(&self) -> Option<Procedure> {
-        let by = pick(&stage().managers())?;
-        let state = stage().manager(by)?.consensus().view().state;
-        let with = |role| -> Vec<NodeId> {
+        let via_node = pick(&stage().managers())?;
+        let state = stage().manager(via_node)?.consensus().view().state;
+        let ids_with_role = |role| -> Vec<NodeId> {
             state.nodes().filter(|node| node.role == role).map(|node| node.id).collect()
         };
-        let managers = with(Role::Manager);
-        let workers = with(Role::Worker);
-        let has_room = managers.len() < MANAGERS_MAX;
+        let managers = ids_with_role(Role::Manager);
+        let workers = ids_with_role(Role::Worker);
+        let has_capacity = managers.len() < MANAGERS_MAX;
         let manager = pick(&managers)?;
         let worker = pick(&workers);
         // Occasionally pick a worker whose machine is gone.
         let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
-        let shell = Shell::interruptible(by);
+        let shell = Shell::interruptible(via_node);
         let notes = self.notes.clone();
         let is_off = |node: usize| stage().machines[node].stays_down.load(Ordering::Relaxed);
         if stage().nodes().any(is_off) && once_in(3) {
@@ -109,15 +109,15 @@ impl Operator {
                 let is_empty =
                     |node: &usize| lock(&stage().machines[*node].disk).cluster().is_none();
                 let node = pick(&stage().nodes().filter(is_empty).collect::<Vec<_>>())?;
-                let role = if has_room && once_in(2) { Role::Manager } else { Role::Worker };
-                Box::pin(Shell::interruptible(node).join(by, role))
+                let role = if has_capacity && once_in(2) { Role::Manager } else { Role::Worker };
+                Box::pin(Shell::interruptible(node).join(via_node, role))
             }
-            5..9 if has_room => Box::pin(notes.promote(shell, candidate?)),
+            5..9 if has_capacity => Box::pin(notes.promote(shell, candidate?)),
             9..13 if managers.len() > 1 => Box::pin(notes.demote(shell, manager)),
             13 | 14 => Box::pin(notes.replace(shell, manager, candidate?)),
             15 => Box::pin(remove(shell, worker?)),
             16 => Box::pin(Shell::interruptible(stage().machine_of(worker?)?).leave(false)),
-            17..20 => self.leave(by, &state)?,
+            17..20 => self.leave(via_node, &state)?,
             20..23 => Box::pin(shell.renew(if once_in(4) { worker? } else { manager })),
             23 => Box::pin(shell.rotate_root()),
             24 | 25 => Box::pin(shell.rotate_data_key()),
@@ -136,16 +136,16 @@ impl Operator {
     /// or no fault is active.
     fn leave(&self, node: usize, state: &State) -> Option<Procedure> {
         let id = stage().manager(node)?.node_id();
-        let staying = state.managers().filter(|node| node.desired_role() == Role::Manager);
-        let wanted: BTreeSet<u64> = staying.filter_map(|node| node.raft_id).collect();
+        let remaining = state.managers().filter(|node| node.desired_role() == Role::Manager);
+        let desired_voters: BTreeSet<u64> = remaining.filter_map(|node| node.raft_id).collect();
         let others: Vec<usize> = stage().nodes().filter(|other| *other != node).collect();
         let ledger = lock(&stage().ledger);
-        let is_steady = self.is_idle() && wanted.len() > 1 && ledger.sets() == [wanted].into();
+        let is_steady = self.is_idle() && desired_voters.len() > 1 && ledger.sets() == [desired_voters].into();
         let is_spare = ledger.has_majority(&others);
         let is_calm = !stage().has_active_fault.load(Ordering::Relaxed)
             && stage().lossy_until_ms.load(Ordering::Relaxed) <= now_ms()
             && ledger.sets().into_iter().flatten().all(|voter| {
-                let manager = ledger.machine_of(voter).and_then(|at| stage().manager(at));
+                let manager = ledger.machine_of(voter).and_then(|machine| stage().manager(machine));
                 manager.is_some_and(|manager| manager.consensus().raft_status().leader.is_some())
             });
         if !is_steady || !(is_spare || is_calm) {
@@ -156,14 +156,14 @@ impl Operator {
         notes.0.borrow_mut().leaver = Some(node);
         stage().are_faults_paused.store(!is_spare, Ordering::Relaxed);
         Some(Box::pin(async move {
-            let left = shell.leave(true).await;
+            let outcome = shell.leave(true).await;
             stage().are_faults_paused.store(false, Ordering::Relaxed);
             // Demote the node explicitly, because the other managers may not know that it has left.
             while any_shell().await.set_role(id, Role::Worker).await.is_err() {
                 pause(200).await;
             }
             notes.0.borrow_mut().leaver = None;
-            left
+            outcome
         }))
     }
 }

@@ -57,29 +57,29 @@ fn simulation_finds_planted_state_bugs() {
 
 fn assert_finds(bugs: &[BugCase]) {
     coffer_tests::needs::planted_bugs();
-    let mut found_by = 0;
-    for (bug, first, words) in bugs {
+    let mut highest_seed = 0;
+    for (bug, first_seed, messages) in bugs {
         let start = Instant::now();
         // Count a failure only if it has one of the expected messages.
-        let shows_it = |seed| {
+        let find_failure = |seed| {
             let output = child(seed, Some(bug)).err()?;
-            let line = output.lines().find(|line| words.iter().any(|one| line.contains(one)))?;
+            let line = output.lines().find(|line| messages.iter().any(|message| line.contains(message)))?;
             Some((seed, line.to_owned()))
         };
-        let found = (*first..=SEEDS).find_map(shows_it);
-        let took = start.elapsed();
+        let failure = (*first_seed..=SEEDS).find_map(find_failure);
+        let elapsed = start.elapsed();
         let (seed, line) =
-            found.unwrap_or_else(|| panic!("{bug}: none of {SEEDS} seeds fails with {words:?}"));
-        println!("{bug}: found by seed {seed} after {took:.1?}: {line}");
-        found_by = found_by.max(seed);
+            failure.unwrap_or_else(|| panic!("{bug}: none of {SEEDS} seeds fails with {messages:?}"));
+        println!("{bug}: found by seed {seed} after {elapsed:.1?}: {line}");
+        highest_seed = highest_seed.max(seed);
     }
     // Check that the seed passes without a bug, unless `many_seeds_keep_every_invariant` already
     // runs it.
-    if found_by > seeds::SEEDS {
+    if highest_seed > seeds::SEEDS {
         assert_eq!(
-            child(found_by, None).err(),
+            child(highest_seed, None).err(),
             None,
-            "seed {found_by} should pass without a planted bug"
+            "seed {highest_seed} should pass without a planted bug"
         );
     }
 }

@@ -19,8 +19,8 @@ pub fn check(world: &mut World<'_>) {
     let (absent, others) = managers.split_at((managers.len() - 1) / 2);
     let (witnesses, restored) = others.split_at(absent.len());
     stage().note(|| format!("absent {absent:?}, restored {restored:?}, witnesses {witnesses:?}"));
-    let copy = |node: &usize| lock(&stage().machines[*node].disk).after_kill();
-    let copies: Vec<_> = restored.iter().map(copy).collect();
+    let copy_disk = |node: &usize| lock(&stage().machines[*node].disk).after_kill();
+    let copies: Vec<_> = restored.iter().map(copy_disk).collect();
     absent.iter().for_each(|node| faults::stop(world, *node));
     write(world, &restored[..1], "lost");
 

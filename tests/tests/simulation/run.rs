@@ -75,14 +75,14 @@ impl World<'_> {
         faults::handle_exits_and_requests(self);
     }
 
-    /// Advances simulated time by `time`.
-    pub fn pass(&mut self, time: Duration) {
-        self.until(time, || false);
+    /// Advances simulated time by `duration`.
+    pub fn pass(&mut self, duration: Duration) {
+        self.until(duration, || false);
     }
 
     /// Runs until the condition holds. Returns `false` on timeout.
-    pub fn until(&mut self, within: Duration, mut condition: impl FnMut() -> bool) -> bool {
-        let end = self.sim.elapsed() + within;
+    pub fn until(&mut self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+        let end = self.sim.elapsed() + timeout;
         while self.sim.elapsed() < end {
             if condition() {
                 return true;
@@ -93,10 +93,10 @@ impl World<'_> {
     }
 
     /// Runs the simulation until an operator task finishes. Returns `None` on timeout.
-    pub fn finish<T>(&mut self, within: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub fn finish<T>(&mut self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
         let mut work = std::pin::pin!(work);
         let mut output = None;
-        self.until(within, || {
+        self.until(timeout, || {
             output = task::poll(work.as_mut());
             output.is_some()
         });
@@ -105,9 +105,9 @@ impl World<'_> {
 
     /// Runs until the condition holds, and records a failure on timeout. Use this only while no
     /// fault is active.
-    pub fn must(&mut self, what: &str, within: Duration, condition: impl FnMut() -> bool) {
-        if !self.until(within, condition) {
-            stage().record_violation(format!("timed out after {within:?} waiting until {what}"));
+    pub fn must(&mut self, description: &str, timeout: Duration, condition: impl FnMut() -> bool) {
+        if !self.until(timeout, condition) {
+            stage().record_violation(format!("timed out after {timeout:?} waiting until {description}"));
         }
     }
 }
@@ -116,12 +116,12 @@ impl World<'_> {
 /// written.
 fn all_made_progress(since: u64) -> bool {
     let calls = lock(&stage().calls);
-    let done = |call: &&Call| call.start > since && call.answer().is_some();
-    let reads =
-        |node| calls.iter().rev().filter(done).any(|call| !call.is_write() && call.manager == node);
-    let writes =
-        |key| calls.iter().rev().filter(done).any(|call| call.is_write() && call.key == key);
-    stage().managers().into_iter().all(reads) && (0..KEYS).all(writes)
+    let is_completed = |call: &&Call| call.start > since && call.answer().is_some();
+    let has_read =
+        |node| calls.iter().rev().filter(is_completed).any(|call| !call.is_write() && call.manager == node);
+    let has_write =
+        |key| calls.iter().rev().filter(is_completed).any(|call| call.is_write() && call.key == key);
+    stage().managers().into_iter().all(has_read) && (0..KEYS).all(has_write)
 }
 
 /// Returns the managers that have not stopped because of a conflict.
@@ -143,10 +143,10 @@ pub fn invariant_states_are_equal() {
         .map(|manager| format!("{:#?}", manager.consensus().view().state))
         .collect();
     for (node, state) in states.iter().enumerate().skip(1) {
-        let differing = shared(state).zip(shared(&states[0])).find(|(one, other)| one != other);
-        if let Some((one, other)) = differing {
+        let mismatch = shared(state).zip(shared(&states[0])).find(|(actual, expected)| actual != expected);
+        if let Some((actual, expected)) = mismatch {
             stage().record_violation(format!(
-                "manager {node} has {one:?}, but the first manager has {other:?}"
+                "manager {node} has {actual:?}, but the first manager has {expected:?}"
             ));
         }
     }
@@ -155,17 +155,17 @@ pub fn invariant_states_are_equal() {
 /// Returns the lines of a state dump, except the counters that each manager keeps for its local
 /// watchers.
 fn shared(state: &str) -> impl Iterator<Item = &str> {
-    let own = ["    workload_index: ", "    delivery_index: "];
-    state.lines().filter(move |line| !own.iter().any(|one| line.starts_with(one)))
+    let local_prefixes = ["    workload_index: ", "    delivery_index: "];
+    state.lines().filter(move |line| !local_prefixes.iter().any(|prefix| line.starts_with(prefix)))
 }
 
 /// Checks that the client calls are linearizable, using both the version-based and the search-based
 /// checker.
 fn invariant_history_is_linearizable(calls: &[Call]) {
-    order::violations(calls).into_iter().take(10).for_each(|one| stage().record_violation(one));
+    order::violations(calls).into_iter().take(10).for_each(|violation| stage().record_violation(violation));
     for key in 0..KEYS {
-        let own: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
-        if wgl::judge(&own) == Verdict::NotLinearizable {
+        let key_calls: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
+        if wgl::judge(&key_calls) == Verdict::NotLinearizable {
             stage().record_violation(format!("key {key} is not linearizable"));
         }
     }
@@ -181,23 +181,23 @@ fn plant() {
 
 /// Makes a panic in any task fail the seed. By default, tokio would only abort that task.
 fn report_panics() {
-    let usual = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        usual(panic);
-        if let Ok(mut wrong) = stage().wrong.try_lock() {
-            wrong.push(panic.to_string());
+        default_hook(panic);
+        if let Ok(mut violations) = stage().wrong.try_lock() {
+            violations.push(panic.to_string());
         }
     }));
 }
 
 /// Runs the phases of the simulation in order, and stops at the first one that fails.
 fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
-    let is_sound = || lock(&stage().wrong).is_empty().then_some(());
+    let ensure_sound = || lock(&stage().wrong).is_empty().then_some(());
     let formed = world.finish(FORMED_WITHIN, operator::form(managers));
     if formed != Some(Ok(())) {
         stage().record_violation(format!("cannot form a cluster: {formed:?}"));
     }
-    is_sound()?;
+    ensure_sound()?;
     let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
     let seconds = seconds
         .map_or(FAULT_PHASE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
@@ -205,21 +205,21 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     world.operator.is_active = true;
     faults::inject_faults(world, Duration::from_secs(seconds));
     world.operator.is_active = false;
-    is_sound()?;
+    ensure_sound()?;
     contract::check(world);
-    is_sound()?;
+    ensure_sound()?;
     check_recovery(world);
     invariant_no_follower_introduces_a_key(world);
     invariant_a_repeated_request_acts_once(world);
-    is_sound()?;
+    ensure_sound()?;
     // No planted bug needs the remaining phases, and the search for them runs many seeds.
     if std::env::var_os("COFFER_PLANTED").is_some() {
         return Some(());
     }
     clocks::check(world);
-    is_sound()?;
+    ensure_sound()?;
     restores::check(world);
-    is_sound()
+    ensure_sound()
 }
 
 /// Checks that the cluster stabilizes and serves every client, and that all managers agree.
@@ -256,8 +256,8 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
     let Some(node) = stage().nodes().find(is_follower) else { return };
     let proposal = task::call(node, u64::from(u16::MAX), async |daemon| {
         let manager = daemon.manager().map_err(node::chain)?;
-        let unknown = Action::Keys(KeysAction::UseEpoch(Epoch(u32::MAX).into()));
-        manager.act(unknown).await.map(drop).map_err(node::chain)
+        let action = Action::Keys(KeysAction::UseEpoch(Epoch(u32::MAX).into()));
+        manager.act(action).await.map(drop).map_err(node::chain)
     });
     if world.finish(RECOVERED_WITHIN, proposal) == Some(Ok(())) {
         stage()
@@ -295,13 +295,13 @@ pub fn run(seed: u64) -> RunResult {
     let calls = lock(&stage().calls).clone();
     invariant_history_is_linearizable(&calls);
     if !lock(&stage().wrong).is_empty() {
-        let kept =
+        let history_path =
             coffer_tests::scratch::failures_dir().join(format!("coffer-simulated-{seed}.txt"));
-        std::fs::write(&kept, history::text(&calls)).expect("the history file is writable");
-        println!("seed {seed}: the history is in {}", kept.display());
+        std::fs::write(&history_path, history::text(&calls)).expect("the history file is writable");
+        println!("seed {seed}: the history is in {}", history_path.display());
     }
     let (digest, lines) = stage().digest();
-    let wrong = lock(&stage().wrong).clone();
+    let violations = lock(&stage().wrong).clone();
     let commands = format!("{:?}", lock(&stage().succeeded));
-    RunResult { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), commands, wrong }
+    RunResult { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), commands, wrong: violations }
 }

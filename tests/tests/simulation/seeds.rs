@@ -23,14 +23,14 @@ const SPIN_TIMEOUT: Duration = Duration::from_mins(15);
 fn one_seed_keeps_every_invariant() {
     let seed = number("COFFER_SIM_SEED").unwrap_or(DEFAULT_SEED);
     // Use a new thread, because the test's thread may already have drawn random numbers.
-    let (done, result) = mpsc::channel();
-    thread::spawn(move || done.send(run::run(seed)).ok());
-    let ended = result.recv_timeout(SPIN_TIMEOUT).expect("the run neither panics nor spins");
-    let run::RunResult { digest, lines, simulated, calls, commands, wrong } = ended;
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(run::run(seed)).ok());
+    let result = receiver.recv_timeout(SPIN_TIMEOUT).expect("the run neither panics nor spins");
+    let run::RunResult { digest, lines, simulated, calls, commands, wrong: violations } = result;
     println!(
         "seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines, {commands}"
     );
-    assert!(wrong.is_empty(), "seed {seed}:\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "seed {seed}:\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -41,9 +41,9 @@ fn many_seeds_keep_every_invariant() {
     let next = AtomicU64::new(first);
     let failed = Mutex::new(Vec::new());
     let start = Instant::now();
-    let turn = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end);
+    let next_seed = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end);
     let work = || {
-        while let Some(seed) = turn() {
+        while let Some(seed) = next_seed() {
             if let Err(output) = child(seed, None).map(|output| println!("{output}")) {
                 println!("seed {seed} FAILED:\n{output}");
                 failed.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
@@ -56,26 +56,26 @@ fn many_seeds_keep_every_invariant() {
         }
     });
     let count = end - first;
-    let took = start.elapsed();
-    println!("{count} seeds in {took:?}: {:.0} a minute", count as f64 / took.as_secs_f64() * 60.0);
+    let elapsed = start.elapsed();
+    println!("{count} seeds in {elapsed:?}: {:.0} a minute", count as f64 / elapsed.as_secs_f64() * 60.0);
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let again: Vec<String> = failed.iter().map(|seed| again(*seed)).collect();
+    let commands: Vec<String> = failed.iter().map(|seed| again(*seed)).collect();
     assert!(
         failed.is_empty(),
         "{} seeds failed; reproduce with:\n{}",
         failed.len(),
-        again.join("\n")
+        commands.join("\n")
     );
 }
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn the_same_seed_gives_the_same_run() {
-    let (one, other) = thread::scope(|scope| {
-        let one = scope.spawn(|| child(REPEATED_SEED, None));
-        (one.join().expect("no panic"), child(REPEATED_SEED, None))
+    let (first, second) = thread::scope(|scope| {
+        let first = scope.spawn(|| child(REPEATED_SEED, None));
+        (first.join().expect("no panic"), child(REPEATED_SEED, None))
     });
-    assert_eq!(one.expect("the seed passes"), other.expect("the seed passes"));
+    assert_eq!(first.expect("the seed passes"), second.expect("the seed passes"));
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -93,8 +93,8 @@ fn again(seed: u64) -> String {
 /// Runs a seed in its own process, optionally with a planted bug. Returns its summary line, or its
 /// full output if it failed.
 pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
-    let own = std::env::current_exe().expect("this program has a path");
-    let ran = Command::new(own)
+    let exe = std::env::current_exe().expect("this program has a path");
+    let output = Command::new(exe)
         .args([
             "seeds::one_seed_keeps_every_invariant",
             "--exact",
@@ -106,12 +106,12 @@ pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
         .envs(bug.map(|bug| ("COFFER_PLANTED", bug)))
         .output()
         .expect("the test binary starts");
-    let output = String::from_utf8_lossy(&ran.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     // With a single CPU, the harness prints the test name first, on the same line.
-    let head = format!("seed {seed}: ");
-    let line = output.lines().find_map(|line| line.split_once(&head));
-    match line.filter(|_| ran.status.success()) {
-        Some((_, line)) => Ok(head + line),
-        None => Err(format!("{output}\n{}", String::from_utf8_lossy(&ran.stderr))),
+    let prefix = format!("seed {seed}: ");
+    let line = stdout.lines().find_map(|line| line.split_once(&prefix));
+    match line.filter(|_| output.status.success()) {
+        Some((_, line)) => Ok(prefix + line),
+        None => Err(format!("{stdout}\n{}", String::from_utf8_lossy(&output.stderr))),
     }
 }

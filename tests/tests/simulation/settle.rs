@@ -37,13 +37,13 @@ pub fn check(world: &mut World<'_>) {
     let start_ms = now_ms();
     loop {
         world.pass(POLL_INTERVAL);
-        let mut open = unsettled();
-        open.extend((!world.operator.is_idle()).then(|| "a command is running".to_owned()));
-        if open.is_empty() {
+        let mut pending = unsettled();
+        pending.extend((!world.operator.is_idle()).then(|| "a command is running".to_owned()));
+        if pending.is_empty() {
             return;
         }
         if now_ms() > start_ms + SETTLED_WITHIN_MS {
-            return stage().record_violation(format!("unsettled: {}", open.join("; ")));
+            return stage().record_violation(format!("unsettled: {}", pending.join("; ")));
         }
         if world.operator.leaver().is_none() {
             world.finish(REPAIR_WITHIN, repair(now_ms() > start_ms + HELP_AFTER_MS));
@@ -53,63 +53,63 @@ pub fn check(world: &mut World<'_>) {
 
 /// Returns the current leader's machine, state and Raft status, if there is a leader.
 fn leader() -> Option<(usize, State, RaftStatus)> {
-    let leads = stage().managers().into_iter().filter_map(|node| {
+    let leaders = stage().managers().into_iter().filter_map(|node| {
         let manager = stage().manager(node)?;
         let view = manager.consensus().view();
         let raft = manager.consensus().raft_status();
         let is_current = raft.leader.is_some() && *manager.consensus().leads().borrow();
         is_current.then(|| (node, State::clone(&view.state), raft))
     });
-    leads.max_by_key(|(_, _, raft)| raft.term)
+    leaders.max_by_key(|(_, _, raft)| raft.term)
 }
 
 /// Returns a description of each change that has not finished yet.
 fn unsettled() -> Vec<String> {
     let Some((_, state, raft)) = leader() else { return vec!["no leader".to_owned()] };
-    let mut open = Vec::new();
+    let mut pending = Vec::new();
     for record in state.nodes() {
         let daemon = stage().machine_of(record.id).and_then(|node| stage().daemon(node));
         if !daemon.is_some_and(|daemon| has_role(&daemon, record, &raft)) {
-            open.push(format!("{} is not a working {:?}", label(record.id), record.role));
+            pending.push(format!("{} is not a working {:?}", label(record.id), record.role));
         } else if state.is_to_renew(record) || record.seat.is_changing_key() {
-            open.push(format!("{} has not renewed its keys", label(record.id)));
+            pending.push(format!("{} has not renewed its keys", label(record.id)));
         }
     }
     let is_removed =
         |node: &usize| lock(&stage().machines[*node].id).is_some_and(|id| state.node(id).is_none());
-    open.extend(stage().nodes().filter(is_removed).map(|node| format!("{node} has not left")));
+    pending.extend(stage().nodes().filter(is_removed).map(|node| format!("{node} has not left")));
     let is_starting = |node: &usize| stage().daemon(*node).is_none_or(|daemon| daemon.is_locked());
-    open.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
+    pending.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
     let checks = [
         (raft.is_changing, "the voters are changing"),
         (raft.members.len() != state.managers().count(), "Raft's members differ from the managers"),
         (state.oldest_epoch() != state.wanted_epoch(), "the data key is rotating"),
-        (state.cluster().is_none_or(|one| one.roots.change.is_some()), "the root is rotating"),
+        (state.cluster().is_none_or(|cluster| cluster.roots.change.is_some()), "the root is rotating"),
     ];
-    open.extend(checks.iter().filter(|(is_open, _)| *is_open).map(|(_, what)| (*what).to_owned()));
-    open
+    pending.extend(checks.iter().filter(|(is_pending, _)| *is_pending).map(|(_, description)| (*description).to_owned()));
+    pending
 }
 
 fn has_role(daemon: &Daemon, record: &Node, leader: &RaftStatus) -> bool {
     let member = leader.of_node(record.id.as_str());
-    let acts = match record.role {
+    let is_working = match record.role {
         Role::Manager => daemon.manager().is_ok_and(|manager| {
-            let own = manager.membership().raft_id;
+            let raft_id = manager.membership().raft_id;
             let addr = stage().machine_of(record.id).map(|node| stage().addr(node).to_string());
-            member.is_some_and(|member| member.is_voter && member.raft_id == own)
+            member.is_some_and(|member| member.is_voter && member.raft_id == raft_id)
                 && manager.consensus().raft_status().leader == leader.leader
                 && addr.as_ref() == Some(&record.addr)
         }),
         Role::Worker => {
-            member.is_none() && daemon.worker().is_some_and(|one| one.seen().through.is_some())
+            member.is_none() && daemon.worker().is_some_and(|worker| worker.seen().through.is_some())
         }
     };
-    acts && record.role == record.desired_role() && record.status == NodeStatus::Ready
+    is_working && record.role == record.desired_role() && record.status == NodeStatus::Ready
 }
 
 /// Fixes one problem that the cluster cannot resolve without an operator.
 async fn repair(is_late: bool) -> Outcome {
-    let (at, state, raft) = leader().ok_or("no leader")?;
+    let (leader_node, state, raft) = leader().ok_or("no leader")?;
     for node in stage().nodes() {
         let Some((id, daemon)) = lock(&stage().machines[node].id).zip(stage().daemon(node)) else {
             continue;
@@ -123,23 +123,23 @@ async fn repair(is_late: bool) -> Outcome {
             return Shell::uninterrupted(node).leave(true).await;
         }
         if is_late && state.node(id).is_some_and(|record| needs_reenrollment(&daemon, record)) {
-            return Shell::uninterrupted(at).reenroll(id).await;
+            return Shell::uninterrupted(leader_node).reenroll(id).await;
         }
     }
-    let alive = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
-    if alive().all(|record| record.desired_role() == Role::Worker) {
+    let live_managers = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
+    if live_managers().all(|record| record.desired_role() == Role::Worker) {
         // Every remaining manager is being demoted and their replacements are gone, so cancel one
         // of the demotions.
-        let kept = stage().manager(at).ok_or("no leader")?.node_id();
-        return Shell::uninterrupted(at).set_role(kept, Role::Manager).await;
+        let leader_id = stage().manager(leader_node).ok_or("no leader")?.node_id();
+        return Shell::uninterrupted(leader_node).set_role(leader_id, Role::Manager).await;
     }
     // Remove a node whose machine has left, was wiped, or gave up joining.
-    let gone = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
-    let Some(gone) = pick(&gone.collect::<Vec<_>>()) else { return Ok(()) };
-    if gone.role == Role::Manager {
-        Shell::uninterrupted(at).set_role(gone.id, Role::Worker).await?;
+    let orphans = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
+    let Some(orphan) = pick(&orphans.collect::<Vec<_>>()) else { return Ok(()) };
+    if orphan.role == Role::Manager {
+        Shell::uninterrupted(leader_node).set_role(orphan.id, Role::Worker).await?;
     }
-    Shell::uninterrupted(at).remove(gone.id).await
+    Shell::uninterrupted(leader_node).remove(orphan.id).await
 }
 
 /// Returns whether a former manager has no session and still holds a manager's certificate. If the
@@ -154,7 +154,7 @@ fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
 
 /// Returns whether a non-voter has no way, by design, to discover the current managers.
 fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
-    let current = |id: &str, addr: &str| {
+    let find_voter = |id: &str, addr: &str| {
         leader.of_node(id).filter(|member| member.is_voter && member.addr == addr)
     };
     if let Some(worker) = daemon.worker() {
@@ -163,11 +163,11 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
             .known()
             .managers
             .iter()
-            .all(|one| current(&one.node_id, &one.addr).is_none());
+            .all(|peer| find_voter(&peer.node_id, &peer.addr).is_none());
     }
     let Ok(manager) = daemon.manager() else { return false };
-    let own = manager.membership();
-    if !state.has_removed(own.node, own.raft_id) {
+    let membership = manager.membership();
+    if !state.has_removed(membership.node, membership.raft_id) {
         // A new manager is stranded if all the managers that it knew were replaced while it was
         // offline.
         return manager.peers().iter().all(|peer| state.has_removed(peer.id, peer.raft_id));
@@ -176,9 +176,9 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
     // majority, confirm the demotion. A peer that was demoted and promoted again does not count,
     // because it is a new member with an unrelated peer key.
     let members = manager.consensus().raft_status().members;
-    let others = members.iter().filter(|one| one.is_voter && one.raft_id != own.raft_id);
-    let witnesses = others.clone().filter(|one| {
-        current(&one.node_id, &one.addr).is_some_and(|member| member.raft_id == one.raft_id)
+    let others = members.iter().filter(|peer| peer.is_voter && peer.raft_id != membership.raft_id);
+    let witnesses = others.clone().filter(|peer| {
+        find_voter(&peer.node_id, &peer.addr).is_some_and(|member| member.raft_id == peer.raft_id)
     });
     let witnesses = witnesses.count();
     witnesses < 2 || 2 * witnesses <= others.count()

@@ -175,12 +175,12 @@ impl Stage {
     }
 
     /// Adds an event to the trace. Two runs with the same seed must produce identical traces.
-    pub fn note(&self, what: impl FnOnce() -> String) {
+    pub fn note(&self, describe: impl FnOnce() -> String) {
         let line = format!(
             "{:>9} {} {}",
             coffer_fate::now() / 1_000,
             self.current().map_or_else(|| "-".to_owned(), |node| node.to_string()),
-            what()
+            describe()
         );
         self.print(&line);
         let mut trace = lock(&self.trace);
@@ -202,9 +202,9 @@ impl Stage {
     }
 
     /// Records an invariant violation.
-    pub fn record_violation(&self, what: String) {
-        self.note(|| format!("WRONG: {what}"));
-        lock(&self.wrong).push(what);
+    pub fn record_violation(&self, message: String) {
+        self.note(|| format!("WRONG: {message}"));
+        lock(&self.wrong).push(message);
     }
 
     /// Counts a connection attempt. If the node is reconnecting too often, records a violation and
@@ -272,8 +272,8 @@ pub fn below(bound: u64) -> u64 {
 
 /// Returns a random item.
 pub fn pick<T: Clone>(items: &[T]) -> Option<T> {
-    let at = coffer_fate::number().checked_rem(items.len() as u64)?;
-    Some(items[usize::try_from(at).expect("the index fits in usize")].clone())
+    let index = coffer_fate::number().checked_rem(items.len() as u64)?;
+    Some(items[usize::try_from(index).expect("the index fits in usize")].clone())
 }
 
 /// Returns the items in a random order.

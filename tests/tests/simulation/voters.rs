@@ -65,25 +65,25 @@ impl Ledger {
 
     /// Returns a voter's machine, or `None` if the voter's files no longer exist.
     pub fn machine_of(&self, raft_id: u64) -> Option<usize> {
-        let (node, folder) = *self.places.get(&raft_id)?;
-        (lock(&stage().machines[node].disk).cluster() == folder).then_some(node)
+        let (node, dir) = *self.places.get(&raft_id)?;
+        (lock(&stage().machines[node].disk).cluster() == dir).then_some(node)
     }
 
     /// Returns whether these machines hold a majority of each active voter set.
     pub fn has_majority(&self, machines: &[usize]) -> bool {
-        let is_there = |id: &&u64| self.machine_of(**id).is_some_and(|at| machines.contains(&at));
-        self.sets().iter().all(|set| 2 * set.iter().filter(is_there).count() > set.len())
+        let is_present = |id: &&u64| self.machine_of(**id).is_some_and(|node| machines.contains(&node));
+        self.sets().iter().all(|set| 2 * set.iter().filter(is_present).count() > set.len())
     }
 }
 
 /// Returns the voter sets before and after any membership change in progress.
 fn voter_sets(raft: &RaftStatus) -> Vec<VoterSet> {
-    let without = |is_out: fn(&MemberStatus) -> bool| {
-        let voters = raft.members.iter().filter(|member| member.is_voter && !is_out(member));
+    let voters_except = |is_excluded: fn(&MemberStatus) -> bool| {
+        let voters = raft.members.iter().filter(|member| member.is_voter && !is_excluded(member));
         voters.map(|member| member.raft_id).collect()
     };
     let mut sets =
-        vec![without(|member| member.is_gaining_vote), without(|member| member.is_losing_vote)];
+        vec![voters_except(|member| member.is_gaining_vote), voters_except(|member| member.is_losing_vote)];
     sets.dedup();
     sets
 }
@@ -93,14 +93,14 @@ pub fn observe() {
     let mut ledger = lock(&stage().ledger);
     for node in stage().nodes() {
         let machine = &stage().machines[node];
-        let folder = lock(&machine.disk).cluster();
-        if folder.is_none() {
+        let dir = lock(&machine.disk).cluster();
+        if dir.is_none() {
             *lock(&machine.id) = None;
         }
         let Some(daemon) = stage().daemon(node) else { continue };
         if let Ok(manager) = daemon.manager() {
             *lock(&machine.id) = Some(manager.node_id());
-            ledger.places.entry(manager.membership().raft_id).or_insert((node, folder));
+            ledger.places.entry(manager.membership().raft_id).or_insert((node, dir));
             ledger.record(node, &manager.consensus().raft_status());
         } else if let Some(worker) = daemon.worker() {
             *lock(&machine.id) = Some(worker.node_id());

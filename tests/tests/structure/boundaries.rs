@@ -38,32 +38,32 @@ const EDGES: &[&str] = &[
 /// contain the strings that they search for.
 const RULES: &[&str] = &["tests/tests/structure/"];
 
-/// Returns the lines outside `places` that match `is_named`.
-fn named_outside(places: &[&str], is_named: impl Fn(&File, &str) -> bool) -> Vec<String> {
+/// Returns the lines outside `allowed` that match `is_match`.
+fn named_outside(allowed: &[&str], is_match: impl Fn(&File, &str) -> bool) -> Vec<String> {
     let files = rust_files();
-    let outside = files.iter().filter(|file| !file.is_at(places) && !file.is_at(RULES));
+    let restricted = files.iter().filter(|file| !file.is_at(allowed) && !file.is_at(RULES));
     let lines =
-        outside.flat_map(|file| file.code_lines().map(move |(number, line)| (file, number, line)));
-    let named = lines.filter(|(file, _, line)| is_named(file, line));
-    named.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
+        restricted.flat_map(|file| file.code_lines().map(move |(number, line)| (file, number, line)));
+    let matches = lines.filter(|(file, _, line)| is_match(file, line));
+    matches.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
 }
 
 /// Like `named_outside`, but ignores test code.
-fn named_by_product_outside(places: &[&str], is_named: impl Fn(&str) -> bool) -> Vec<String> {
+fn named_by_product_outside(allowed: &[&str], is_match: impl Fn(&str) -> bool) -> Vec<String> {
     let files = rust_files();
-    let outside = files.iter().filter(|file| !file.is_at(places) && !file.is_test());
-    let lines = outside
+    let restricted = files.iter().filter(|file| !file.is_at(allowed) && !file.is_test());
+    let lines = restricted
         .flat_map(|file| file.product_lines().map(move |(number, line)| (file, number, line)));
-    let named = lines.filter(|(_, _, line)| !line.trim_start().starts_with("//") && is_named(line));
-    named.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
+    let matches = lines.filter(|(_, _, line)| !line.trim_start().starts_with("//") && is_match(line));
+    matches.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
 }
 
 #[test]
 fn wire_messages_are_used_only_at_the_edges() {
-    let is_crate = |line: &str| line.contains("coffer_proto");
+    let uses_proto = |line: &str| line.contains("coffer_proto");
     assert_none(
         "only the paths in EDGES may use the proto crate",
-        named_outside(EDGES, |_, line| is_crate(line)),
+        named_outside(EDGES, |_, line| uses_proto(line)),
     );
 }
 
@@ -76,23 +76,23 @@ fn unsafe_code_is_confined_to_one_product_package() {
         forms.iter().any(|form| line.contains(form)) || line.contains(&attribute)
     };
     // `tests/fate` is for tests only. No product package may depend on it.
-    let places = ["vault/memory/", "tests/fate/"];
-    assert_none("unsafe code belongs in vault/memory", named_outside(&places, is_unsafe));
+    let allowed = ["vault/memory/", "tests/fate/"];
+    assert_none("unsafe code belongs in vault/memory", named_outside(&allowed, is_unsafe));
 }
 
 #[test]
 fn each_program_reads_the_clock_in_one_place() {
     let call = ["SystemTime", "now"].join("::");
-    let places = ["vault/os/src/clock.rs", "ctl/src/clock.rs"];
-    assert_none("clocks", named_outside(&places, |_, line| line.contains(&call)));
+    let allowed = ["vault/os/src/clock.rs", "ctl/src/clock.rs"];
+    assert_none("clocks", named_outside(&allowed, |_, line| line.contains(&call)));
 }
 
 #[test]
 fn each_program_generates_randomness_in_one_place() {
     let call = ["SystemRandom", "new"].join("::");
-    let places = ["vault/os/src/entropy.rs", "ctl/src/random.rs"];
-    let drawn = named_by_product_outside(&places, |line| line.contains(&call));
-    assert_none("each program draws randomness in one file", drawn);
+    let allowed = ["vault/os/src/entropy.rs", "ctl/src/random.rs"];
+    let matches = named_by_product_outside(&allowed, |line| line.contains(&call));
+    assert_none("each program draws randomness in one file", matches);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn nix_is_used_only_for_calls_that_rustix_lacks() {
         "vault/agent/src/volumes/observer.rs",
         "vault/daemon/src/api/dns/datagram.rs",
     ];
-    let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
-    let named = named.into_iter().filter(|line| !line.contains("unix::"));
-    assert_none("nix is only for interface addresses, fanotify and IP_PKTINFO", named.collect());
+    let matches = named_by_product_outside(&allowed, |line| line.contains("nix::"));
+    let matches = matches.into_iter().filter(|line| !line.contains("unix::"));
+    assert_none("nix is only for interface addresses, fanotify and IP_PKTINFO", matches.collect());
 }

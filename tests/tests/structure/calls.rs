@@ -8,18 +8,18 @@ use crate::tree::read;
 
 /// Returns the paths of all RPCs in a .proto file.
 fn paths(text: &str) -> BTreeSet<String> {
-    let word = |line: &str, before: &str| {
-        let rest = line.trim_start().strip_prefix(before)?;
+    let word_after = |line: &str, prefix: &str| {
+        let rest = line.trim_start().strip_prefix(prefix)?;
         Some(rest.split([' ', '(', ';']).next()?.to_owned())
     };
     let package =
-        text.lines().find_map(|line| word(line, "package ")).expect("the file declares a package");
+        text.lines().find_map(|line| word_after(line, "package ")).expect("the file declares a package");
     let mut service = String::new();
     let mut paths = BTreeSet::new();
     for line in text.lines() {
-        if let Some(name) = word(line, "service ") {
+        if let Some(name) = word_after(line, "service ") {
             service = name;
-        } else if let Some(call) = word(line, "rpc ") {
+        } else if let Some(call) = word_after(line, "rpc ") {
             paths.insert(format!("/{package}.{service}/{call}"));
         }
     }
@@ -51,29 +51,29 @@ const PROTO_FILES: [&str; 19] = [
 // Covers case 8 in docs/attacks.md.
 #[test]
 fn permission_table_lists_every_rpc() {
-    let described: BTreeSet<_> = PROTO_FILES.iter().flat_map(|file| paths(&read(file))).collect();
-    assert!(described.len() > 40, "too few RPCs were found");
-    let known: BTreeSet<String> = CALLS.iter().map(|(_, _, path, _)| (*path).to_owned()).collect();
-    assert_eq!(described, known);
+    let declared: BTreeSet<_> = PROTO_FILES.iter().flat_map(|file| paths(&read(file))).collect();
+    assert!(declared.len() > 40, "too few RPCs were found");
+    let listed: BTreeSet<String> = CALLS.iter().map(|(_, _, path, _)| (*path).to_owned()).collect();
+    assert_eq!(declared, listed);
 }
 
 /// Every service on the socket or the node port must be defined in one of the files above.
 // Covers case 8 in docs/attacks.md.
 #[test]
 fn every_served_service_has_a_listed_proto_file() {
-    let described = PROTO_FILES.map(read).concat().to_lowercase();
+    let protos = PROTO_FILES.map(read).concat().to_lowercase();
     let between = |text: &str, before: &str, after: &str| -> BTreeSet<String> {
         let parts = text.split(before).skip(1);
         parts
             .filter_map(|part| Some(part.split(after).next()?.replace('_', "").to_lowercase()))
             .collect()
     };
-    let on_socket = between(&read("vault/daemon/src/api/dispatch.rs"), "answer!(", "_server::");
-    let on_port =
+    let socket_services = between(&read("vault/daemon/src/api/dispatch.rs"), "answer!(", "_server::");
+    let port_services =
         between(&read("vault/daemon/src/api/node_port.rs"), ".add_service(service!(", "Server,");
-    let served: BTreeSet<_> = on_socket.union(&on_port).cloned().collect();
-    assert_eq!(served.len(), described.matches("\nservice ").count(), "{served:?}");
+    let served: BTreeSet<_> = socket_services.union(&port_services).cloned().collect();
+    assert_eq!(served.len(), protos.matches("\nservice ").count(), "{served:?}");
     for service in served {
-        assert!(described.contains(&format!("\nservice {service} {{")), "{service}");
+        assert!(protos.contains(&format!("\nservice {service} {{")), "{service}");
     }
 }

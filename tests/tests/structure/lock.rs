@@ -67,19 +67,19 @@ impl Lock {
         let mut words = entry.split(' ');
         let name = words.next().unwrap();
         let version = words.next();
-        let fits = |id: &&Id| id.0 == name && version.is_none_or(|version| id.1 == version);
-        self.0.keys().find(fits).unwrap_or_else(|| panic!("{entry} is not in Cargo.lock")).clone()
+        let is_match = |id: &&Id| id.0 == name && version.is_none_or(|version| id.1 == version);
+        self.0.keys().find(is_match).unwrap_or_else(|| panic!("{entry} is not in Cargo.lock")).clone()
     }
 
     /// Returns every package that the product is built from.
     fn built(&self) -> BTreeSet<Id> {
         let mut built = BTreeSet::new();
-        let mut open: Vec<Id> = product().iter().map(|(name, _)| self.resolve(name)).collect();
-        while let Some(id) = open.pop() {
+        let mut pending: Vec<Id> = product().iter().map(|(name, _)| self.resolve(name)).collect();
+        while let Some(id) = pending.pop() {
             let entries = self.0[&id].iter().filter(|entry| is_wanted(&id.0, entry));
             let next: Vec<Id> = entries.map(|entry| self.resolve(entry)).collect();
             if built.insert(id) {
-                open.extend(next);
+                pending.extend(next);
             }
         }
         built
@@ -87,8 +87,8 @@ impl Lock {
 }
 
 fn field<'a>(package: &'a str, name: &str) -> &'a str {
-    let start = format!("{name} = \"");
-    let line = package.lines().find_map(|line| line.strip_prefix(&start));
+    let prefix = format!("{name} = \"");
+    let line = package.lines().find_map(|line| line.strip_prefix(&prefix));
     line.and_then(|rest| rest.strip_suffix('"')).expect("every package has this field")
 }
 
@@ -106,23 +106,23 @@ fn list_of(package: &str) -> Vec<String> {
 /// Returns whether `entry` is a normal or build dependency of `package`. This is always true for
 /// third-party crates.
 fn is_wanted(package: &str, entry: &str) -> bool {
-    let Some((_, folder)) = product().into_iter().find(|(name, _)| name == package) else {
+    let Some((_, dir)) = product().into_iter().find(|(name, _)| name == package) else {
         return true;
     };
-    let manifest = read(&format!("{folder}/Cargo.toml"));
-    let listed = dependencies(&manifest, BUILT_WITH);
+    let manifest = read(&format!("{dir}/Cargo.toml"));
+    let names = dependencies(&manifest, BUILT_WITH);
     let name = entry.split(' ').next().unwrap_or_default();
-    listed.iter().any(|listed| listed == name)
+    names.iter().any(|dependency| dependency == name)
 }
 
 #[test]
 fn no_banned_crate_is_built() {
     let built = Lock::read().built();
     assert!(built.len() > 50, "only {} packages were found", built.len());
-    let found = built.iter().filter(|(name, _)| UNWANTED.contains(&name.as_str()));
+    let banned = built.iter().filter(|(name, _)| UNWANTED.contains(&name.as_str()));
     assert_none(
         "unwanted crates",
-        found.map(|(name, version)| format!("{name} {version}")).collect(),
+        banned.map(|(name, version)| format!("{name} {version}")).collect(),
     );
 }
 
@@ -134,14 +134,14 @@ fn duplicate_crate_versions_have_a_reason() {
         versions.entry(name).or_default().push(version);
     }
     versions.retain(|_, versions| versions.len() > 1);
-    let reasoned: Vec<&str> = ALLOWED_DUPLICATES.iter().map(|(name, _)| *name).collect();
-    let new = versions.iter().filter(|(name, _)| !reasoned.contains(*name));
-    let mut wrong: Vec<String> = new.map(|(name, them)| format!("{name}: {them:?}")).collect();
-    let gone = reasoned.iter().filter(|name| !versions.contains_key(*name));
-    wrong.extend(
-        gone.map(|name| format!("{name} is no longer duplicated; remove it from the list")),
+    let allowed: Vec<&str> = ALLOWED_DUPLICATES.iter().map(|(name, _)| *name).collect();
+    let unexplained = versions.iter().filter(|(name, _)| !allowed.contains(*name));
+    let mut findings: Vec<String> = unexplained.map(|(name, versions)| format!("{name}: {versions:?}")).collect();
+    let stale = allowed.iter().filter(|name| !versions.contains_key(*name));
+    findings.extend(
+        stale.map(|name| format!("{name} is no longer duplicated; remove it from the list")),
     );
-    assert_none("crates in more than one version", wrong);
+    assert_none("crates in more than one version", findings);
     assert!(
         ALLOWED_DUPLICATES.iter().all(|(_, reason)| reason.len() > 10),
         "every entry needs a reason"
@@ -153,10 +153,10 @@ fn duplicate_crate_versions_have_a_reason() {
 fn cargo_deny_accepts_licenses_bans_and_sources() {
     let tool = packages::conda("cargo-deny", "0.19.0");
     let args = ["--frozen", "check", "--deny", "warnings", "licenses", "bans", "sources"];
-    let checked = Command::new(tool.join("bin/cargo-deny"))
+    let output = Command::new(tool.join("bin/cargo-deny"))
         .args(args)
         .current_dir(source_tree())
         .output()
         .unwrap();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

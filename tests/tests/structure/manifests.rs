@@ -72,12 +72,12 @@ const ALL: &[&str] = &["dependencies", "build-dependencies", "dev-dependencies"]
 /// sections.
 pub(crate) fn dependencies(manifest: &str, sections: &[&str]) -> Vec<String> {
     let mut names = Vec::new();
-    let mut is_wanted = false;
+    let mut in_section = false;
     for line in manifest.lines().map(str::trim) {
         if let Some(title) = line.strip_prefix('[') {
             let section = title.trim_end_matches(']').rsplit('.').next().unwrap_or_default();
-            is_wanted = sections.contains(&section);
-        } else if is_wanted && !line.is_empty() && !line.starts_with('#') {
+            in_section = sections.contains(&section);
+        } else if in_section && !line.is_empty() && !line.starts_with('#') {
             let end = line.find(['.', ' ', '=']).unwrap_or(line.len());
             names.push(line[..end].to_owned());
         }
@@ -94,71 +94,71 @@ fn members() -> Vec<String> {
 
 /// Returns the name and directory of each product package.
 pub(crate) fn product() -> Vec<(String, String)> {
-    let named = |folder: String| {
-        let manifest = read(&format!("{folder}/Cargo.toml"));
+    let with_name = |dir: String| {
+        let manifest = read(&format!("{dir}/Cargo.toml"));
         let (_, name) = manifest.split_once("\nname = \"").unwrap();
-        (name.split('"').next().unwrap().to_owned(), folder)
+        (name.split('"').next().unwrap().to_owned(), dir)
     };
-    let is_tool = |folder: &String| folder.starts_with("tests") || folder == "proto/generator";
-    members().into_iter().filter(|folder| !is_tool(folder)).map(named).collect()
+    let is_tool = |dir: &String| dir.starts_with("tests") || dir == "proto/generator";
+    members().into_iter().filter(|dir| !is_tool(dir)).map(with_name).collect()
 }
 
 #[test]
 fn packages_import_only_from_lower_layers() {
-    let layer = |folder: &str| {
-        let found = LAYERS.iter().position(|layer| layer.contains(&folder));
-        found.unwrap_or_else(|| panic!("{folder} is not assigned to a layer"))
+    let layer_of = |dir: &str| {
+        let index = LAYERS.iter().position(|layer| layer.contains(&dir));
+        index.unwrap_or_else(|| panic!("{dir} is not assigned to a layer"))
     };
     let product = product();
-    let mut wrong = Vec::new();
-    for (package, folder) in &product {
-        for name in dependencies(&read(&format!("{folder}/Cargo.toml")), BUILT_WITH) {
-            let other = product.iter().find(|(other, _)| *other == name);
-            let is_fine = match other {
-                Some((_, other)) => layer(other) < layer(folder),
+    let mut findings = Vec::new();
+    for (package, dir) in &product {
+        for name in dependencies(&read(&format!("{dir}/Cargo.toml")), BUILT_WITH) {
+            let local_package = product.iter().find(|(other, _)| *other == name);
+            let is_allowed = match local_package {
+                Some((_, dependency_dir)) => layer_of(dependency_dir) < layer_of(dir),
                 None if name == "openraft" => package == "coffer-raft",
                 None => !name.starts_with("coffer-"),
             };
-            wrong.extend((!is_fine).then(|| format!("{package} must not import {name}")));
+            findings.extend((!is_allowed).then(|| format!("{package} must not import {name}")));
         }
     }
-    assert_none("layers", wrong);
+    assert_none("layers", findings);
 }
 
 #[test]
 fn pure_packages_cannot_do_io() {
-    let mut wrong = Vec::new();
+    let mut findings = Vec::new();
     for package in PURE {
         let manifest = read(&format!("{package}/Cargo.toml"));
         let names = dependencies(&manifest, ALL).into_iter();
-        let odd = names.filter(|name| !PURE_CRATES.contains(&name.as_str()));
-        wrong.extend(odd.map(|name| format!("{package} lists {name}")));
+        let impure = names.filter(|name| !PURE_CRATES.contains(&name.as_str()));
+        findings.extend(impure.map(|name| format!("{package} lists {name}")));
         let clippy = read(&format!("{package}/clippy.toml"));
         let missing = BANNED.iter().filter(|ban| !clippy.contains(*ban));
-        wrong.extend(missing.map(|ban| format!("{package}/clippy.toml does not ban {ban}")));
+        findings.extend(missing.map(|ban| format!("{package}/clippy.toml does not ban {ban}")));
     }
-    assert_none("pure packages", wrong);
+    assert_none("pure packages", findings);
 }
 
 #[test]
 fn only_the_root_manifest_sets_dependency_versions() {
-    let mut wrong = Vec::new();
+    let mut findings = Vec::new();
     for package in members() {
         let manifest = read(&format!("{package}/Cargo.toml"));
         for name in dependencies(&manifest, ALL) {
             let is_shared = manifest.contains(&format!("\n{name}.workspace = true"))
                 || manifest.contains(&format!("\n{name} = {{ workspace = true"));
-            wrong.extend((!is_shared).then(|| format!("{package}: {name}")));
+            findings.extend((!is_shared).then(|| format!("{package}: {name}")));
         }
     }
-    assert_none("versions and features belong in the root manifest", wrong);
+    assert_none("versions and features belong in the root manifest", findings);
 }
 
 #[test]
 fn redundant_libraries_are_not_used() {
-    let refused = ["anyhow", "eyre", "color-eyre", "openssl", "native-tls", "aws-lc-rs", "rand"];
+    let banned = ["anyhow", "eyre", "color-eyre", "openssl", "native-tls", "aws-lc-rs", "rand"];
     let manifest = read("Cargo.toml");
     let names = dependencies(&manifest, ALL).into_iter();
-    let found = names.filter(|name| refused.contains(&name.as_str()));
-    assert_none("crates that duplicate a library we already use", found.collect());
+    let redundant = names.filter(|name| banned.contains(&name.as_str()));
+    assert_none("crates that duplicate a library we already use", redundant.collect());
 }

@@ -22,18 +22,18 @@ const GLIBC_SECTION: &str = r#"[target.'cfg(target_env = "gnu")'.dependencies]"#
 #[test]
 fn portable_client_needs_no_linux_only_crates() {
     let product = product();
-    let mut needed = BTreeSet::new();
-    let mut open = vec!["coffer-ctl".to_owned()];
-    while let Some(name) = open.pop() {
+    let mut required = BTreeSet::new();
+    let mut pending = vec!["coffer-ctl".to_owned()];
+    while let Some(name) = pending.pop() {
         let package = product.iter().find(|(package, _)| *package == name);
-        if needed.insert(name)
-            && let Some((_, folder)) = package
+        if required.insert(name)
+            && let Some((_, dir)) = package
         {
-            let manifest = read(&format!("{folder}/Cargo.toml"));
-            open.extend(dependencies(&manifest.replace(GLIBC_SECTION, "[ignored]"), BUILT_WITH));
+            let manifest = read(&format!("{dir}/Cargo.toml"));
+            pending.extend(dependencies(&manifest.replace(GLIBC_SECTION, "[ignored]"), BUILT_WITH));
         }
     }
-    assert!(needed.contains("libc"), "indirect dependencies were not found");
-    needed.retain(|name| LINUX_ONLY.contains(&name.as_str()));
-    assert_none("Linux-only crates in the client", needed.into_iter().collect());
+    assert!(required.contains("libc"), "indirect dependencies were not found");
+    required.retain(|name| LINUX_ONLY.contains(&name.as_str()));
+    assert_none("Linux-only crates in the client", required.into_iter().collect());
 }

@@ -4,13 +4,13 @@ use crate::tree::{assert_none, files};
 
 #[test]
 fn no_file_contains_machine_specific_paths() {
-    let places = [["/", "work/"].concat(), ["/", "home/"].concat()];
-    let mut named = Vec::new();
+    let prefixes = [["/", "work/"].concat(), ["/", "home/"].concat()];
+    let mut findings = Vec::new();
     for file in files() {
         for (number, line) in (1..).zip(file.text.lines()) {
-            let found = places.iter().any(|place| line.contains(place));
-            named.extend(found.then(|| format!("{}:{number}: {line}", file.path)));
+            let is_match = prefixes.iter().any(|prefix| line.contains(prefix));
+            findings.extend(is_match.then(|| format!("{}:{number}: {line}", file.path)));
         }
     }
-    assert_none("machine-specific paths", named);
+    assert_none("machine-specific paths", findings);
 }

@@ -28,11 +28,11 @@ pub(crate) struct File {
 }
 
 impl File {
-    /// Returns whether the file matches one of `places`. Each is a file path, or a directory ending
+    /// Returns whether the file matches one of `paths`. Each is a file path, or a directory ending
     /// in `/`.
-    pub(crate) fn is_at(&self, places: &[&str]) -> bool {
-        places.iter().any(|place| {
-            if place.ends_with('/') { self.path.starts_with(place) } else { self.path == *place }
+    pub(crate) fn is_at(&self, paths: &[&str]) -> bool {
+        paths.iter().any(|path| {
+            if path.ends_with('/') { self.path.starts_with(path) } else { self.path == *path }
         })
     }
 
@@ -67,12 +67,12 @@ pub(crate) fn rust_files() -> Vec<File> {
 pub(crate) fn files() -> Vec<File> {
     let root = source_tree();
     let mut files = Vec::new();
-    let mut open = vec![PathBuf::new()];
-    while let Some(folder) = open.pop() {
-        for entry in fs::read_dir(root.join(&folder)).unwrap().flatten() {
-            let path = folder.join(entry.file_name());
+    let mut pending = vec![PathBuf::new()];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(root.join(&dir)).unwrap().flatten() {
+            let path = dir.join(entry.file_name());
             if root.join(&path).is_dir() {
-                open.extend(is_source(&path).then_some(path));
+                pending.extend(is_source(&path).then_some(path));
             } else if let Ok(text) = fs::read_to_string(root.join(&path)) {
                 files.push(File { path: path.to_str().unwrap().to_owned(), text });
             }
@@ -82,11 +82,11 @@ pub(crate) fn files() -> Vec<File> {
     files
 }
 
-fn is_source(folder: &Path) -> bool {
+fn is_source(dir: &Path) -> bool {
     // The rules do not apply to generated files.
-    let is_built = folder.iter().any(|name| name == "target" || name == "generated");
-    let top = folder.iter().next().and_then(|name| name.to_str()).unwrap_or_default();
-    !is_built && SOURCE_DIRS.contains(&top)
+    let is_built = dir.iter().any(|name| name == "target" || name == "generated");
+    let top_dir = dir.iter().next().and_then(|name| name.to_str()).unwrap_or_default();
+    !is_built && SOURCE_DIRS.contains(&top_dir)
 }
 
 /// Reports all findings of a rule at once.

@@ -13,17 +13,17 @@ fn every_warning_has_a_row_with_a_test() {
         file.path.starts_with("vault/core/src/health") && !file.path.contains("tests")
     });
     let source: String = files.map(|file| file.text).collect();
-    let gone = WARNINGS.iter().filter(|row| !source.contains(row.text));
+    let stale_rows = WARNINGS.iter().filter(|row| !source.contains(row.text));
     assert_none(
         "rows without a warning in health.rs",
-        gone.map(|row| row.text.to_owned()).collect(),
+        stale_rows.map(|row| row.text.to_owned()).collect(),
     );
     let warnings: Vec<_> = source.split("push(warning(").skip(1).collect();
     assert!(warnings.len() > 15, "too few warnings were found");
-    let without = warnings.iter().filter(|one| !WARNINGS.iter().any(|row| one.contains(row.text)));
+    let unlisted = warnings.iter().filter(|warning| !WARNINGS.iter().any(|row| warning.contains(row.text)));
     assert_none(
         "warnings in health.rs without a row in tests/src/warnings.rs",
-        without.filter_map(|one| Some(one.split('"').nth(1)?.to_owned())).collect(),
+        unlisted.filter_map(|warning| Some(warning.split('"').nth(1)?.to_owned())).collect(),
     );
 }
 
@@ -32,8 +32,8 @@ fn every_alert_has_a_row() {
     let text = read("docs/alerts.yml");
     let alerts: BTreeSet<_> =
         text.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    let of_warnings = WARNINGS.iter().flat_map(|row| row.alerts).copied();
-    let rows: BTreeSet<_> = of_warnings.chain(ALERTS.iter().map(|(name, _)| *name)).collect();
+    let warning_alerts = WARNINGS.iter().flat_map(|row| row.alerts).copied();
+    let rows: BTreeSet<_> = warning_alerts.chain(ALERTS.iter().map(|(name, _)| *name)).collect();
     assert_eq!(alerts, rows);
 }
 
@@ -47,20 +47,20 @@ fn every_doctor_finding_has_a_row() {
         let rows = FINDINGS.iter().filter(|row| row.is_bad == is_bad).count();
         assert_eq!(source.matches(call).count(), rows, "{call}");
     }
-    let gone = FINDINGS.iter().filter(|row| !source.contains(row.text));
-    assert_none("rows without a finding", gone.map(|row| row.text.to_owned()).collect());
+    let stale_rows = FINDINGS.iter().filter(|row| !source.contains(row.text));
+    assert_none("rows without a finding", stale_rows.map(|row| row.text.to_owned()).collect());
 }
 
 #[test]
 fn every_warning_row_names_an_existing_test() {
     let files = rust_files();
-    let named =
+    let tests =
         WARNINGS.iter().map(|row| row.tested_by).chain(ALERTS.iter().map(|(_, test)| *test));
-    let named = named.chain(FINDINGS.iter().map(|row| row.tested_by));
-    let is_there = |test: &str| {
-        let head = format!("fn {test}()");
-        files.iter().any(|file| file.text.contains(&head))
+    let tests = tests.chain(FINDINGS.iter().map(|row| row.tested_by));
+    let exists = |test: &str| {
+        let signature = format!("fn {test}()");
+        files.iter().any(|file| file.text.contains(&signature))
     };
-    let gone = named.filter(|test| !is_there(test)).map(str::to_owned);
-    assert_none("tests that do not exist", gone.collect());
+    let missing = tests.filter(|test| !exists(test)).map(str::to_owned);
+    assert_none("tests that do not exist", missing.collect());
 }

@@ -35,9 +35,9 @@ struct Empty {}
 /// Waits until all nodes are voters and listed as ready.
 fn wait_settled(nodes: &[Node]) {
     for node in nodes {
-        let own = id(node);
+        let node_id = id(node);
         wait_until("all managers are voters", || voters(node) == nodes.len());
-        wait_until("all nodes are ready", || listed(&nodes[0], &own).starts_with("Ready"));
+        wait_until("all nodes are ready", || listed(&nodes[0], &node_id).starts_with("Ready"));
     }
 }
 

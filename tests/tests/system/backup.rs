@@ -44,20 +44,20 @@ fn refusal(node: &Node, verb: &str, key: &str, file: &str) -> String {
 }
 
 /// Returns the paths and contents of all files under a directory.
-fn everything(folder: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
-    let mut all = Vec::new();
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+fn everything(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            all.extend(everything(&path));
-            all.push((path, None));
+            entries.extend(everything(&path));
+            entries.push((path, None));
         } else {
             let bytes = fs::read(&path).unwrap();
-            all.push((path, Some(bytes)));
+            entries.push((path, Some(bytes)));
         }
     }
-    all.sort();
-    all
+    entries.sort();
+    entries
 }
 
 // Covers case 70 in docs/attacks.md.
@@ -69,45 +69,45 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     old.secret("pw", b"first");
     old.coffer_reading(&["secret", "rotate", "pw", "-"], b"a secret that comes back").assert_ok();
     old.coffer_reading(&["config", "create", "motd", "-"], b"a config").assert_ok();
-    let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--secret"];
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--secret"];
     let script = format!(
         "cat /run/secrets/pw /run/secrets/old; echo; exec sleep 1000; : {}",
         new.scratch().name()
     );
     let pinned = "source=pw@1,target=old";
-    old.coffer(&[&create[..], &[pinned, "--", "sh", "-c", &script]].concat()).assert_ok();
+    old.coffer(&[&create_args[..], &[pinned, "--", "sh", "-c", &script]].concat()).assert_ok();
     old.coffer(&["cluster", "rotate-keys"]).assert_ok();
-    let shown = |node: &Node, args: &[&str]| node.coffer(args).assert_ok();
-    let config = shown(&old, &["config", "inspect", "motd"]);
-    let versions = ["secret", "inspect", "--format", "{{json .Versions}}", "pw"];
-    let secret = shown(&old, &versions);
-    let token = shown(&old, &["cluster", "join-token", "-q", "manager"]);
+    let output_of = |node: &Node, args: &[&str]| node.coffer(args).assert_ok();
+    let config = output_of(&old, &["config", "inspect", "motd"]);
+    let versions_args = ["secret", "inspect", "--format", "{{json .Versions}}", "pw"];
+    let secret = output_of(&old, &versions_args);
+    let token = output_of(&old, &["cluster", "join-token", "-q", "manager"]);
 
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
-    let found = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
+    let contains = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
     assert!(
-        !found(b"a secret that comes back") && !found(b"motd"),
+        !contains(b"a secret that comes back") && !contains(b"motd"),
         "the backup should be encrypted"
     );
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let backup = text(&backup);
 
-    let other = new.start();
-    let output = shown(&new, &["backup", "verify", "-i", &key, &backup]);
+    let new_daemon = new.start();
+    let output = output_of(&new, &["backup", "verify", "-i", &key, &backup]);
     assert!(output.contains("Holds       1 secret, 1 config, 1 service, 1 node"), "{output}");
     assert!(output.contains("intact; 6 values decrypted"), "{output}");
-    let json = shown(&new, &["backup", "inspect", "--format", "json", "-i", &key, &backup]);
+    let json = output_of(&new, &["backup", "inspect", "--format", "json", "-i", &key, &backup]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["RecoveryEpoch"], &json["Secrets"]), (&1.into(), &1.into()), "{json}");
-    let output = shown(&new, &["backup", "restore", "-i", &key, &backup]);
+    let output = output_of(&new, &["backup", "restore", "-i", &key, &backup]);
     assert!(output.contains("Swarm restored") && output.contains("1 secret, 1 config"), "{output}");
 
-    assert_eq!(shown(&new, &["config", "inspect", "motd"]), config);
-    assert_eq!(shown(&new, &versions), secret);
+    assert_eq!(output_of(&new, &["config", "inspect", "motd"]), config);
+    assert_eq!(output_of(&new, &versions_args), secret);
     new.logs_with("web", "a secret that comes backfirst");
-    assert_eq!(shown(&new, &["node", "ls", "-q"]).lines().count(), 1);
-    let new_token = shown(&new, &["cluster", "join-token", "-q", "manager"]);
+    assert_eq!(output_of(&new, &["node", "ls", "-q"]).lines().count(), 1);
+    let new_token = output_of(&new, &["cluster", "join-token", "-q", "manager"]);
     assert_ne!(new_token, token, "tokens are new");
     assert_eq!(new_token.split('-').nth(2), token.split('-').nth(2), "the root is the same");
     new.coffer(&["backup", "restore", "-i", &key, &backup])
@@ -120,12 +120,12 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     // The restored cluster behaves like any other. It accepts writes, survives a restart and can be
     // backed up.
     new.secret("more", b"more");
-    other.stop();
-    let other = new.start();
-    assert_eq!(shown(&new, &["config", "inspect", "motd"]), config);
+    new_daemon.stop();
+    let new_daemon = new.start();
+    assert_eq!(output_of(&new, &["config", "inspect", "motd"]), config);
     new.logs_with("web", "a secret that comes backfirst");
     save(&new, "again.age");
-    other.stop();
+    new_daemon.stop();
     daemon.stop();
 }
 
@@ -142,7 +142,7 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     let bytes = fs::read(&backup).unwrap();
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let other_key = file(&new, "other.txt", OTHER.as_bytes());
-    let other = new.start();
+    let new_daemon = new.start();
     let before = everything(&new.state_dir());
 
     const PIECE: usize = (64 << 10) + 16;
@@ -167,11 +167,11 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     ];
     cases.extend((1..=bytes.len() >> 16).map(|n| ("cut", bytes[..n << 16].to_vec())));
     assert!(cases.len() > 10, "the backup should span several chunks");
-    for (what, bytes) in cases {
+    for (case, bytes) in cases {
         let path = file(&new, "damaged.age", &bytes);
         for verb in ["verify", "restore"] {
             let output = refusal(&new, verb, &key, &path);
-            assert!(output.contains(REFUSED), "{what}: {verb}: {output}");
+            assert!(output.contains(REFUSED), "{case}: {verb}: {output}");
         }
     }
     let output = refusal(&new, "restore", &other_key, &text(&backup));
@@ -186,7 +186,7 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     assert_eq!(old.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
     new.coffer(&["backup", "restore", "-i", &key, &text(&backup)]).assert_ok();
     assert_eq!(new.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
-    other.stop();
+    new_daemon.stop();
     daemon.stop();
 }
 
@@ -196,36 +196,36 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     let first = Node::for_test();
     let second = Node::for_test();
     let new = Node::for_test();
-    let one = first.start_cluster();
-    let two = second.start();
-    let joining = |node: &Node| {
+    let first_daemon = first.start_cluster();
+    let second_daemon = second.start();
+    let join_args = |node: &Node| {
         let output = node.coffer(&["cluster", "join-token", "manager"]).assert_ok();
         let line = output.lines().find(|line| line.contains("cluster join --token")).unwrap();
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         (words[words.len() - 2].clone(), words[words.len() - 1].clone())
     };
-    let (old_token, addr) = joining(&first);
+    let (old_token, addr) = join_args(&first);
     second.coffer(&["cluster", "join", "--token", &old_token, &addr]).assert_ok();
     first.secret("pw", b"value");
     // A follower's backup includes every write that any manager has acknowledged.
-    let pass = file(&new, "pass.txt", b"a passphrase of some length\n");
+    let pass_file = file(&new, "pass.txt", b"a passphrase of some length\n");
     let path = text(&new.scratch().path("cluster.age"));
-    let output = second.coffer(&["backup", "save", "--passphrase-file", &pass, &path]).assert_ok();
+    let output = second.coffer(&["backup", "save", "--passphrase-file", &pass_file, &path]).assert_ok();
     assert!(output.contains("1 secret,") && output.contains("2 nodes"), "{output}");
-    let three = new.start();
-    let wrong = file(&new, "wrong.txt", b"another passphrase\n");
-    let run = new.coffer(&["backup", "verify", "--passphrase-file", &wrong, &path]);
+    let new_daemon = new.start();
+    let wrong_file = file(&new, "wrong.txt", b"another passphrase\n");
+    let run = new.coffer(&["backup", "verify", "--passphrase-file", &wrong_file, &path]);
     assert!(run.stderr.contains("wrong identity or passphrase"), "{run:?}");
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let output = refusal(&new, "verify", &key, &path);
     assert!(output.contains("encrypted with a passphrase"), "{output}");
-    new.coffer(&["backup", "restore", "--passphrase-file", &pass, &path]).assert_ok();
+    new.coffer(&["backup", "restore", "--passphrase-file", &pass_file, &path]).assert_ok();
 
     // The old cluster keeps running. Neither cluster knows about the other.
     assert_eq!(new.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(), 1);
     first.secret("later", b"value");
     assert_eq!(new.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 1);
-    let (token, addr) = joining(&new);
+    let (token, addr) = join_args(&new);
     second.coffer(&["cluster", "leave", "--force"]).assert_ok();
     let run = second.coffer(&["cluster", "join", "--token", &old_token, &addr]);
     assert!(run.stderr.contains("A valid join token is necessary"), "{run:?}");
@@ -234,9 +234,9 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
         second.coffer(&["node", "ls", "-q"]).stdout.lines().count() == 2
     });
     assert_eq!(second.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 1);
-    two.stop();
-    three.stop();
-    one.stop();
+    second_daemon.stop();
+    new_daemon.stop();
+    first_daemon.stop();
 }
 
 /// Deriving a key from a passphrase is slow by design, and far slower on an overloaded host.
@@ -245,10 +245,10 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
 fn save_waits_for_a_slow_key_derivation() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let pass = file(&node, "pass.txt", b"a passphrase of some length\n");
+    let pass_file = file(&node, "pass.txt", b"a passphrase of some length\n");
     let path = text(&node.scratch().path("cluster.age"));
     let before = kib(&daemon, "VmHWM");
-    let mut save = node.coffer_command(&["backup", "save", "--passphrase-file", &pass, &path]);
+    let mut save = node.coffer_command(&["backup", "save", "--passphrase-file", &pass_file, &path]);
     let save = save.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("scrypt is running", || kib(&daemon, "VmHWM") > before + (64 << 10));
     // Pause the daemon for longer than the client's default timeout.
@@ -267,11 +267,11 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     let [key, backup] = ["key.txt", "cluster.age"].map(|name| text(&node.scratch().path(name)));
     let client = binaries::install(&binaries::coffer(), node.scratch());
     let mut without_daemon = node.coffer_at(&client, &["backup", "keygen", &key]);
-    let made = Run::of(without_daemon.env("PATH", ""), b"");
-    assert_eq!(made.code, Some(0), "{made:?}");
-    assert!(made.stderr.contains(&key), "{made:?}");
+    let keygen = Run::of(without_daemon.env("PATH", ""), b"");
+    assert_eq!(keygen.code, Some(0), "{keygen:?}");
+    assert!(keygen.stderr.contains(&key), "{keygen:?}");
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
-    node.coffer(&["backup", "save", "-r", made.stdout.trim_end(), &backup]).assert_ok();
+    node.coffer(&["backup", "save", "-r", keygen.stdout.trim_end(), &backup]).assert_ok();
     let output = node.coffer(&["backup", "verify", "-i", &key, &backup]).assert_ok();
     assert!(output.contains("Verified    intact"), "{output}");
     node.coffer(&["backup", "keygen", &key])
@@ -289,10 +289,10 @@ fn invalid_save_request_writes_no_file() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let path = text(&node.scratch().path("cluster.age"));
-    let short = file(&node, "short.txt", b"short\n");
+    let short_file = file(&node, "short.txt", b"short\n");
     for (args, expected) in [
         (vec!["-r", "age1nonsense"], "recipient 1 is not an age public key"),
-        (vec!["--passphrase-file", &short], "at least 12 bytes"),
+        (vec!["--passphrase-file", &short_file], "at least 12 bytes"),
         (vec![], "the passphrase is missing"),
     ] {
         let run = node.coffer(&[&["backup", "save"], args.as_slice(), &[&path]].concat());

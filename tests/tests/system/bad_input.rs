@@ -103,10 +103,10 @@ fn unreadable_file_errors_name_the_file() {
     let create = |file: &str| node.coffer(&["secret", "create", "value", file]);
     create("no-such-file")
         .refused("error reading from no-such-file: open no-such-file: no such file or directory");
-    let folder = node.scratch().folder().display().to_string();
-    create(&folder).refused(&format!("error reading from {folder}: read {folder}: is a directory"));
-    let none = "secret file is required: pass a file name, or '-' for standard input";
-    node.coffer(&["secret", "create", "value"]).refused(none);
+    let dir = node.scratch().folder().display().to_string();
+    create(&dir).refused(&format!("error reading from {dir}: read {dir}: is a directory"));
+    let message = "secret file is required: pass a file name, or '-' for standard input";
+    node.coffer(&["secret", "create", "value"]).refused(message);
     // The argument after the name is always a file, never the value.
     create("the value itself").refused(
         "error reading from the value itself: open the value itself: no such file or directory",
@@ -133,8 +133,8 @@ fn not_found_errors_match_swarm() {
         let expected = Run { code: Some(1), stdout: "[]\n".to_owned(), stderr: text };
         assert_eq!(run, expected);
     }
-    let create = ["service", "create", "-d", "--name", "web", "--secret", "missing", "--", "true"];
-    node.coffer(&create).refused("secret not found: missing");
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "missing", "--", "true"];
+    node.coffer(&create_args).refused("secret not found: missing");
     assert_eq!(contents(&node), before);
     // The existing secret is removed even though the other one is missing.
     let run = node.coffer(&["secret", "rm", "missing", "there"]);
@@ -149,24 +149,24 @@ fn service_validation_follows_swarm_rules() {
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let before = contents(&node);
-    let long = "n".repeat(64);
+    let long_name = "n".repeat(64);
     for (args, text) in [
         (&["--name", "a.b"][..], "name must be valid as a DNS name component"),
-        (&["--name", long.as_str()], "name must be 63 characters or fewer"),
+        (&["--name", long_name.as_str()], "name must be 63 characters or fewer"),
     ] {
         let run = node.coffer(&[&["service", "create", "-d"], args, &["--", "true"]].concat());
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
     for secret in ["source=pw,target=a/../b", "source=pw,target=.."] {
-        let create = ["service", "create", "-d", "--name", "web", "--secret", secret, "--", "true"];
-        let run = node.coffer(&create);
+        let create_args = ["service", "create", "-d", "--name", "web", "--secret", secret, "--", "true"];
+        let run = node.coffer(&create_args);
         assert!(matches!(run.code, Some(1 | 125)), "{secret}: {run:?}");
         assert!(!run.stderr.is_empty() && run.stdout.is_empty(), "{secret}: {run:?}");
     }
-    let twice = ["--secret", "pw", "--secret", "source=pw,target=pw"];
+    let duplicate_args = ["--secret", "pw", "--secret", "source=pw,target=pw"];
     let run = node.coffer(
-        &[&["service", "create", "-d", "--name", "web"], &twice[..], &["--", "true"]].concat(),
+        &[&["service", "create", "-d", "--name", "web"], &duplicate_args[..], &["--", "true"]].concat(),
     );
     run.refused("duplicate secret target for pw not allowed");
     assert_eq!(contents(&node), before);
@@ -198,10 +198,10 @@ fn commands_before_init_explain_what_to_do() {
         assert_eq!((run.code, run.stderr.as_str()), (Some(1), expected), "{args:?}: {run:?}");
         assert!(matches!(run.stdout.as_str(), "" | "[]\n"), "{args:?}: {run:?}");
     }
-    let left = fs::read_dir(node.state_dir()).unwrap().flatten();
-    let left: BTreeSet<_> = left.map(|entry| entry.file_name()).collect();
+    let remaining = fs::read_dir(node.state_dir()).unwrap().flatten();
+    let remaining: BTreeSet<_> = remaining.map(|entry| entry.file_name()).collect();
     assert_eq!(
-        left,
+        remaining,
         ["lock", "opens"].map(Into::into).into(),
         "expected only the lock file and the directory for open records"
     );

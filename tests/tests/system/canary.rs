@@ -39,11 +39,11 @@ fn check_for_leaks(format: &str) {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         // Scan continuously, because an argument or variable may exist only briefly.
-        let watch = scope.spawn(|| search::watch_processes(&markers, &is_over));
-        let passed = StopWatcher(&is_over);
+        let watcher = scope.spawn(|| search::watch_processes(&markers, &is_over));
+        let guard = StopWatcher(&is_over);
         run_value_lifecycle(&node, &markers, format);
-        drop(passed);
-        assert_eq!(watch.join().unwrap(), Vec::<String>::new());
+        drop(guard);
+        assert_eq!(watcher.join().unwrap(), Vec::<String>::new());
     });
 }
 
@@ -61,8 +61,8 @@ fn run_value_lifecycle(node: &Node, markers: &[Marker; 2], format: &str) {
     node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("by-stdin", markers[0].text().as_bytes());
     // Put the input file in a separate directory, which is not searched for leaks.
-    let own = Scratch::new();
-    let file = own.file("value", markers[1].text().as_bytes()).display().to_string();
+    let input_dir = Scratch::new();
+    let file = input_dir.file("value", markers[1].text().as_bytes()).display().to_string();
     node.coffer(&["secret", "create", "by-file", &file]).word();
     assert_no_leaks(node, markers, "after creating");
     read_in_task(node, markers);
@@ -111,20 +111,20 @@ fn assert_no_leaks(node: &Node, markers: &[Marker], when: &str) {
 fn leak_search_finds_every_encoding() {
     let scratch = Scratch::new();
     let marker = Marker::new();
-    for (count, form) in marker.forms().iter().enumerate() {
+    for (index, form) in marker.forms().iter().enumerate() {
         // Place the marker after a run of zeros and across a block boundary, as it might be in a
         // log file.
-        let mut content = vec![0; 3 * 4096 - 7 + count];
+        let mut content = vec![0; 3 * 4096 - 7 + index];
         content.extend_from_slice(form);
         content.extend_from_slice(&[0; 9000]);
-        let folder = scratch.path(&count.to_string());
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("file"), content).unwrap();
-        let (found, _) = search::files_with(&[Marker::new()], &folder);
-        assert_eq!(found.len(), 0, "a different marker should not match");
+        let dir = scratch.path(&index.to_string());
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("file"), content).unwrap();
+        let (matches, _) = search::files_with(&[Marker::new()], &dir);
+        assert_eq!(matches.len(), 0, "a different marker should not match");
     }
-    let (found, searched) = search::files_with(std::slice::from_ref(&marker), scratch.folder());
-    assert_eq!((found.len(), searched), (marker.forms().len(), marker.forms().len()));
+    let (matches, searched) = search::files_with(std::slice::from_ref(&marker), scratch.folder());
+    assert_eq!((matches.len(), searched), (marker.forms().len(), marker.forms().len()));
     processes_are_searched(&marker);
 }
 
@@ -134,9 +134,9 @@ fn processes_are_searched(marker: &Marker) {
     by_argument.args(["-c", &format!("read line; : {}", marker.text())]);
     let mut by_variable = Command::new("sh");
     by_variable.args(["-c", "read line"]).env("COFFER_TEST_VALUE", marker.text());
-    for (mut command, place) in [(by_argument, "cmdline"), (by_variable, "environ")] {
+    for (mut command, proc_file) in [(by_argument, "cmdline"), (by_variable, "environ")] {
         let mut child = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
-        let expected = format!("/proc/{}/{place}", child.id());
+        let expected = format!("/proc/{}/{proc_file}", child.id());
         wait_until("the marker is found", || find().contains(&expected));
         drop(child.stdin.take());
         child.wait().unwrap();

@@ -27,10 +27,10 @@ fn stopped_cluster() -> Node {
     // Keep segments small, because each start reads them in full.
     let node = Node::for_test().with_log_segments_of(64 << 10);
     node.start_cluster().stop();
-    for life in 0..2 {
+    for run in 0..2 {
         let daemon = node.start();
         for count in 0..4 {
-            node.secret(&format!("s-{life}-{count}"), &vec![b'v'; 1 + 900 * count]);
+            node.secret(&format!("s-{run}-{count}"), &vec![b'v'; 1 + 900 * count]);
         }
         daemon.stop();
     }

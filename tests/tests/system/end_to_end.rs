@@ -59,9 +59,9 @@ fn secret_lifecycle_survives_a_daemon_kill() {
 
 fn create_two_secrets(node: &Node) -> [String; 2] {
     let file = node.scratch().file("value", b"from a file").display().to_string();
-    let by_file = node.coffer(&["secret", "create", "-l", "env=prod", "by-file", &file]).word();
-    let by_stdin = node.secret("by-stdin", b"from standard input");
-    let ids = [by_file, by_stdin];
+    let file_id = node.coffer(&["secret", "create", "-l", "env=prod", "by-file", &file]).word();
+    let stdin_id = node.secret("by-stdin", b"from standard input");
+    let ids = [file_id, stdin_id];
     for id in &ids {
         let is_id = id.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase());
         assert!(id.len() == ID_CHARS && is_id, "{id}");
@@ -70,11 +70,11 @@ fn create_two_secrets(node: &Node) -> [String; 2] {
 }
 
 fn list_secrets(node: &Node, ids: &[String; 2]) {
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).assert_ok();
-    assert_eq!(listed, format!("{} by-file\n{} by-stdin\n", ids[0], ids[1]));
-    let shown = node.coffer(&["secret", "inspect", "by-file"]).assert_ok();
-    let shown: Value = serde_json::from_str(&shown).unwrap();
-    let field = |pointer| shown.pointer(pointer).unwrap().as_str().unwrap();
+    let listing = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).assert_ok();
+    assert_eq!(listing, format!("{} by-file\n{} by-stdin\n", ids[0], ids[1]));
+    let output = node.coffer(&["secret", "inspect", "by-file"]).assert_ok();
+    let json: Value = serde_json::from_str(&output).unwrap();
+    let field = |pointer| json.pointer(pointer).unwrap().as_str().unwrap();
     assert_eq!(field("/0/ID"), ids[0]);
     assert_eq!(field("/0/Spec/Name"), "by-file");
     assert_eq!(field("/0/Spec/Labels/env"), "prod");
@@ -90,8 +90,8 @@ fn read_secrets_in_task(node: &Node) {
     );
     // Without `--detach`, the command waits until the service is stable.
     let secret = "source=by-stdin,target=pw,mode=0404";
-    let create = ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
-    let output = node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    let create_args = ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
+    let output = node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     assert!(output.contains("overall progress: 1 out of 1 tasks"), "{output}");
     assert!(output.trim_end().ends_with("converged"), "{output}");
     let (out, err) = node.logs_with("web", "done");
@@ -118,8 +118,8 @@ fn remove_service_and_secrets(node: &Node) {
     assert_eq!(node.coffer(&["service", "rm", "web"]).word(), "web");
     node.coffer(&["service", "ps", "web"]).refused_by_daemon("service web not found");
     let name = node.scratch().name();
-    let sleeps = || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
-    wait_until("the task is gone", || sleeps().is_empty());
+    let task_pids = || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
+    wait_until("the task is gone", || task_pids().is_empty());
     assert_eq!(
         node.coffer(&["secret", "rm", "by-file", "by-stdin"]).assert_ok(),
         "by-file\nby-stdin\n"
@@ -131,8 +131,8 @@ fn remove_service_and_secrets(node: &Node) {
 fn sigint_and_sigterm_both_shut_down_cleanly() {
     let node = Node::for_test();
     for signal in [Signal::INT, Signal::TERM] {
-        let ended = node.start().stop_with(signal);
-        assert!(ended.status.success(), "{signal:?}: {}", ended.log);
+        let exit = node.start().stop_with(signal);
+        assert!(exit.status.success(), "{signal:?}: {}", exit.log);
         node.assert_nothing_runs();
     }
 }
@@ -167,9 +167,9 @@ fn failure_to_lock_memory_is_logged() {
     let node = Node::for_test();
     let daemon = node.cofferd();
     let mut shell = coffer_tests::node::clean(Path::new("sh"));
-    let lines =
+    let script =
         "ulimit -l 0 && exec setpriv --bounding-set -ipc_lock --inh-caps -ipc_lock \"$0\" \"$@\"";
-    shell.args(["-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
+    shell.args(["-c", script]).arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
     assert!(daemon.log().contains("memory cannot be locked"), "{}", daemon.log());
     node.coffer(&["cluster", "init"]).assert_ok();
@@ -187,18 +187,18 @@ fn group_created_after_startup_gets_socket_access() {
     let groups = node.scratch().file("group", b"root:x:0:\n");
     let daemon = node.cofferd();
     let mut shell = coffer_tests::node::clean(Path::new("unshare"));
-    let lines = "mount --bind \"$0\" /etc/group && exec \"$@\"";
-    shell.args(["--mount", "sh", "-c", lines]).arg(&groups);
+    let script = "mount --bind \"$0\" /etc/group && exec \"$@\"";
+    shell.args(["--mount", "sh", "-c", script]).arg(&groups);
     shell.arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
     let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
-    let answer = || {
+    let status_error = || {
         let mut command = node.coffer_at(&coffer, &["status"]);
         Run::of(command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"").stderr
     };
-    assert!(answer().contains("permission denied"), "{}", answer());
+    assert!(status_error().contains("permission denied"), "{}", status_error());
     std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{UNPRIVILEGED_UID}:\n")).unwrap();
-    wait_until("the group's members can connect", || answer().contains("not a swarm manager"));
+    wait_until("the group's members can connect", || status_error().contains("not a swarm manager"));
     daemon.stop();
 }
 
@@ -209,11 +209,11 @@ fn leave_keeps_only_the_files_listed_in_help() {
     node.secret("pw", b"value");
     node.coffer(&["cluster", "leave", "--force"]).assert_ok();
     let entries = std::fs::read_dir(node.state_dir()).unwrap().flatten();
-    let left = entries.map(|entry| entry.file_name().into_string().unwrap());
-    let left: BTreeSet<String> = left.collect();
-    assert_eq!(left, BTreeSet::from(["lock", "opens"].map(str::to_owned)));
+    let remaining = entries.map(|entry| entry.file_name().into_string().unwrap());
+    let remaining: BTreeSet<String> = remaining.collect();
+    assert_eq!(remaining, BTreeSet::from(["lock", "opens"].map(str::to_owned)));
     let help = node.coffer(&["cluster", "leave", "--help"]).assert_ok();
-    assert!(left.iter().all(|name| help.contains(name)), "{help}");
+    assert!(remaining.iter().all(|name| help.contains(name)), "{help}");
     daemon.stop();
 }
 

@@ -28,16 +28,16 @@ fn manager(engine: &Engine) -> Node {
     Node::for_test().listening_at(&engine.host(PORT))
 }
 
-fn inspect(by: &Node, id: &str) -> Value {
-    let output = by.coffer(&["node", "inspect", id]).assert_ok();
-    let all: Value = serde_json::from_str(&output).expect("the output is valid JSON");
-    all[0].clone()
+fn inspect(manager: &Node, id: &str) -> Value {
+    let output = manager.coffer(&["node", "inspect", id]).assert_ok();
+    let nodes: Value = serde_json::from_str(&output).expect("the output is valid JSON");
+    nodes[0].clone()
 }
 
 /// Returns the ID of the only worker that a manager lists.
-fn worker(by: &Node) -> Option<String> {
+fn worker(manager: &Node) -> Option<String> {
     let format = "{{.ID}} {{.ManagerStatus}}";
-    let lines = by.coffer(&["node", "ls", "--format", format]).stdout;
+    let lines = manager.coffer(&["node", "ls", "--format", format]).stdout;
     let mut ids = lines.lines().filter_map(|line| line.strip_suffix(' '));
     ids.next().map(str::to_owned)
 }
@@ -51,8 +51,8 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     let refused = engine.join(&engine.host(PORT), &cluster::token(&node, "manager"));
     assert!(refused.body.contains("a Docker Engine can only join as a worker"), "{refused:?}");
     assert_eq!(worker(&node), None, "the rejected join should leave no node record");
-    let left = engine.leave();
-    assert!([200, 503].contains(&left.status), "{left:?}");
+    let response = engine.leave();
+    assert!([200, 503].contains(&response.status), "{response:?}");
     let token = cluster::token(&node, "worker");
     let joined = engine.join(&engine.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
@@ -60,26 +60,26 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     cluster::wait_listed(&node, &id, "Ready");
     assert_eq!(engine.swarm()["NodeID"], id.as_str());
     let record = inspect(&node, &id);
-    let described = &record["Description"];
-    let version = described["Engine"]["EngineVersion"].as_str().unwrap_or_default();
-    assert!(version.starts_with(|first: char| first.is_ascii_digit()), "{record}");
-    assert_eq!(described["Engine"]["Labels"]["shelf"], "3", "{record}");
-    assert_eq!(described["Platform"]["OS"], "linux", "{record}");
+    let description = &record["Description"];
+    let version = description["Engine"]["EngineVersion"].as_str().unwrap_or_default();
+    assert!(version.starts_with(|c: char| c.is_ascii_digit()), "{record}");
+    assert_eq!(description["Engine"]["Labels"]["shelf"], "3", "{record}");
+    assert_eq!(description["Platform"]["OS"], "linux", "{record}");
     assert_eq!(record["Spec"]["Role"], "worker");
     // The engine follows a root CA rotation like any other node.
-    let rotated = node.coffer(&["cluster", "ca", "--rotate"]);
-    assert!(rotated.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotated:?}");
+    let rotation = node.coffer(&["cluster", "ca", "--rotate"]);
+    assert!(rotation.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotation:?}");
     cluster::wait_listed(&node, &id, "Ready");
     let kinds = node.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     assert_eq!(kinds.lines().filter(|kind| *kind == "root").count(), 2, "{kinds}");
-    let renewed = node.coffer(&["node", "renew", &id]).assert_ok();
-    assert!(renewed.ends_with("has a new certificate.\n"), "{renewed}");
-    let promoted = node.coffer(&["node", "promote", &id]);
-    assert!(promoted.stderr.contains("is a Docker Engine"), "{promoted:?}");
+    let output = node.coffer(&["node", "renew", &id]).assert_ok();
+    assert!(output.ends_with("has a new certificate.\n"), "{output}");
+    let promotion = node.coffer(&["node", "promote", &id]);
+    assert!(promotion.stderr.contains("is a Docker Engine"), "{promotion:?}");
     node.coffer(&["node", "update", "--availability", "drain", &id]).assert_ok();
     assert_eq!(inspect(&node, &id)["Spec"]["Availability"], "drain");
-    let kept = node.coffer(&["node", "rm", &id]);
-    assert!(kept.stderr.contains("is not down and can't be removed"), "{kept:?}");
+    let removal = node.coffer(&["node", "rm", &id]);
+    assert!(removal.stderr.contains("is not down and can't be removed"), "{removal:?}");
     node.coffer(&["node", "rm", "--force", &id]).assert_ok();
     wait_until("the removed engine is rejected", || {
         engine.log().contains("may not make this call")
@@ -89,8 +89,8 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     // The engine rejoins as a new node. The token was rotated along with the root CA.
     let token = cluster::token(&node, "worker");
     assert_eq!(engine.join(&engine.host(PORT), &token).status, 200);
-    let again = wait_for("the engine is listed", || worker(&node));
-    assert_ne!(again, id);
+    let new_id = wait_for("the engine is listed", || worker(&node));
+    assert_ne!(new_id, id);
     daemon.stop();
 }
 
@@ -111,10 +111,10 @@ fn an_engine_renews_its_certificate() {
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
     let id = wait_for("the engine is listed", || worker(&node));
     cluster::wait_listed(&node, &id, "Ready");
-    let end = || inspect(&node, &id)["CertificateExpiry"].as_u64().unwrap_or_default();
-    let first = end();
+    let expiry = || inspect(&node, &id)["CertificateExpiry"].as_u64().unwrap_or_default();
+    let first_expiry = expiry();
     faketime::step(&node, 0);
-    wait_until("the engine has a newer certificate", || end() > first + 70 * DAY.unsigned_abs());
+    wait_until("the engine has a newer certificate", || expiry() > first_expiry + 70 * DAY.unsigned_abs());
     cluster::wait_listed(&node, &id, "Ready");
 }
 
@@ -139,52 +139,52 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
     node.coffer_reading(&template, b"{{if secret `pw`}}plain{{end}}").assert_ok();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/conf", "--config", "plain"];
-    let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
-    let all = [&create[..], &grants, &[image, "sh", "-c", READER]].concat();
-    wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
+    let create_args = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
+    let args = [&create_args[..], &grants, &[image, "sh", "-c", READER]].concat();
+    wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     node.logs_with("web", "reads one port=1 plain web");
     wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "reads two port=1 plain web");
-    let running = || {
-        let running = |container: &Value| container["State"] == "running";
-        containers(&engine).into_iter().filter(running).count()
+    let running_count = || {
+        let is_running = |container: &Value| container["State"] == "running";
+        containers(&engine).into_iter().filter(is_running).count()
     };
-    wait_until("only the new container is running", || running() == 1);
+    wait_until("only the new container is running", || running_count() == 1);
     let holders = node.coffer(&["secret", "versions", "pw"]).assert_ok();
     assert!(holders.lines().any(|line| line.starts_with('2') && line.contains("web")), "{holders}");
     // An exit status from the engine is shown like any other task's.
-    let once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
-    node.coffer(&[&once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat())
+    let create_once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
+    node.coffer(&[&create_once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat())
         .assert_ok();
     wait_until("the task has failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.logs_with("code", "last words");
     // The engine must never evaluate a template, whether a tenant wrote it or a tenant's template
     // produced it.
     let quoted = ["quoted", "-e", "A={{`{{.Task.ID}}`}}", image, "sh", "-c", "echo $A"];
-    node.coffer(&[&once[..], &quoted].concat()).assert_ok();
+    node.coffer(&[&create_once[..], &quoted].concat()).assert_ok();
     node.logs_with("quoted", "{{.Task.ID}}");
     let bomb = "A={{$a := `0123456789`}}{{range 30}}{{$a = print $a $a}}{{end}}";
-    node.coffer(&[&once[..], &["bomb", "-e", bomb, image, "true"]].concat()).assert_ok();
+    node.coffer(&[&create_once[..], &["bomb", "-e", bomb, image, "true"]].concat()).assert_ok();
     wait_until("the manager rejects the template", || {
         states(&node, "bomb").contains("MiB of work")
     });
     node.coffer(&["service", "rm", "quoted", "bomb"]).assert_ok();
     // The engine accepts a TTY and a log driver, and reports each task's container ID.
-    let around = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
-    node.coffer(&[&around[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())
+    let tty_args = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
+    node.coffer(&[&tty_args[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())
         .assert_ok();
     let container = wait_for("the container ID is reported", || {
-        let shown =
+        let output =
             node.coffer(&["service", "ps", "--format", "{{.ContainerID}}", "tty"]).assert_ok();
-        Some(shown.trim().to_owned()).filter(|id| !id.is_empty())
+        Some(output.trim().to_owned()).filter(|id| !id.is_empty())
     });
-    let known = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
-    assert!(known.contains(r#""Tty":true"#) && known.contains(r#""Type":"local""#), "{known}");
+    let details = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
+    assert!(details.contains(r#""Tty":true"#) && details.contains(r#""Type":"local""#), "{details}");
     node.coffer(&["service", "rm", "tty"]).assert_ok();
     // Draining the node stops its containers.
     node.coffer(&["node", "update", "--availability", "drain", &id]).assert_ok();
-    wait_until("no container is running", || running() == 0);
+    wait_until("no container is running", || running_count() == 0);
     node.coffer(&["node", "update", "--availability", "active", &id]).assert_ok();
     wait_until("the task is running again", || states(&node, "web").starts_with("Running"));
     node.coffer(&["service", "rm", "web", "code"]).assert_ok();
@@ -212,9 +212,9 @@ fn joining_with_dockers_token_explains_the_mistake() {
         let run = joiner.coffer(&["cluster", "join", "--token", token, &docker]);
         assert!(run.stderr.contains("is a Docker Swarm manager, not a Coffer manager"), "{run:?}");
     }
-    let listed: Value =
+    let nodes: Value =
         serde_json::from_str(&engine.call("GET", "/nodes", "").unwrap().body).unwrap();
-    assert_eq!(listed.as_array().unwrap().len(), 1, "no node was added to Docker's swarm");
+    assert_eq!(nodes.as_array().unwrap().len(), 1, "no node was added to Docker's swarm");
     let run = cluster::join(&joiner, &coffer, dockers_token);
     assert!(run.stderr.contains("'docker swarm join-token' does not work"), "{run:?}");
 }

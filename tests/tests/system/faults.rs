@@ -52,44 +52,44 @@ fn faketime_shifts_a_single_process_clock() {
         let output = date.arg("+%s").envs(environment).output().expect("date is installed").stdout;
         String::from_utf8_lossy(&output).trim().parse::<i64>().expect("date prints a number")
     };
-    let away = seconds(Vec::new()) - seconds(environment);
-    assert!((3_590..3_610).contains(&away), "{away} s");
+    let offset = seconds(Vec::new()) - seconds(environment);
+    assert!((3_590..3_610).contains(&offset), "{offset} s");
 }
 
-/// Returns how long to inject faults: `COFFER_FAULTS_MINUTES` if it is set, and `short` otherwise.
-fn length(short: Duration) -> Duration {
+/// Returns how long to inject faults: `COFFER_FAULTS_MINUTES` if it is set, or else `default`.
+fn length(default: Duration) -> Duration {
     let minutes = std::env::var("COFFER_FAULTS_MINUTES").ok();
     let minutes =
         minutes.map(|text| text.parse::<u64>().expect("COFFER_FAULTS_MINUTES is a number"));
-    minutes.map_or(short, |minutes| Duration::from_secs(60 * minutes))
+    minutes.map_or(default, |minutes| Duration::from_secs(60 * minutes))
 }
 
-fn run<const COUNT: usize>(test: &str, short: Duration) {
+fn run<const COUNT: usize>(test: &str, default: Duration) {
     needs::root();
-    let length = length(short);
+    let length = length(default);
     let seed = SeededRng::seed();
     println!(
         "reproduce with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --ignored --nocapture",
         length.as_secs().div_ceil(60)
     );
     let nodes = ring::nodes::<COUNT>();
-    let ring = ring::FaultyCluster::form(&nodes, seed);
+    let cluster = ring::FaultyCluster::form(&nodes, seed);
     let mut rng = SeededRng::new(seed);
-    let make = || injector::inject_faults(&ring, &mut rng, length);
-    let (calls, stuck) = clients::run_during(ring.nodes, make);
-    drop(ring);
+    let inject = || injector::inject_faults(&cluster, &mut rng, length);
+    let (calls, stuck) = clients::run_during(cluster.nodes, inject);
+    drop(cluster);
     judge(test, &calls, stuck, seed);
 }
 
 /// Runs both history checkers and the progress check. Saves the history if any of them fails.
-fn judge(test: &str, calls: &[Call], mut wrong: Vec<String>, seed: u64) {
-    wrong.extend(order::violations(calls));
+fn judge(test: &str, calls: &[Call], mut problems: Vec<String>, seed: u64) {
+    problems.extend(order::violations(calls));
     let mut unknown = 0;
     for key in 0..clients::KEYS {
-        let own: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
-        match wgl::judge(&own) {
+        let key_calls: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
+        match wgl::judge(&key_calls) {
             Verdict::Linearizable => {}
-            Verdict::NotLinearizable => wrong.push(format!("key {key} is not linearizable")),
+            Verdict::NotLinearizable => problems.push(format!("key {key} is not linearizable")),
             Verdict::Unknown => unknown += 1,
         }
     }
@@ -101,11 +101,11 @@ fn judge(test: &str, calls: &[Call], mut wrong: Vec<String>, seed: u64) {
         writes.count(),
         clients::KEYS
     );
-    if !wrong.is_empty() {
-        let kept: PathBuf =
+    if !problems.is_empty() {
+        let history_path: PathBuf =
             coffer_tests::scratch::failures_dir().join(format!("coffer-{test}-{seed}.txt"));
-        std::fs::write(&kept, history::text(calls)).expect("the history file is writable");
-        wrong.truncate(20);
-        panic!("seed {seed}, history in {}:\n{}", kept.display(), wrong.join("\n"));
+        std::fs::write(&history_path, history::text(calls)).expect("the history file is writable");
+        problems.truncate(20);
+        panic!("seed {seed}, history in {}:\n{}", history_path.display(), problems.join("\n"));
     }
 }

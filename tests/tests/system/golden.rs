@@ -19,13 +19,13 @@ use coffer_tests::{Node, Scratch};
 const NEWEST: &str = "format-1";
 
 /// Reads all files under a directory, keyed by relative path.
-fn files_below(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+fn files_below(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap();
         if entry.file_type().unwrap().is_dir() {
-            let below = files_below(&entry.path()).into_iter();
-            files.extend(below.map(|(path, bytes)| (format!("{name}/{path}"), bytes)));
+            let nested = files_below(&entry.path()).into_iter();
+            files.extend(nested.map(|(path, bytes)| (format!("{name}/{path}"), bytes)));
         } else {
             files.insert(name, fs::read(entry.path()).unwrap());
         }
@@ -37,7 +37,7 @@ fn files_below(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 /// value.
 fn objects(manager: &Manager, class: Class) -> Vec<String> {
     let view = manager.consensus().view();
-    let shown = |object: &Versioned| {
+    let describe = |object: &Versioned| {
         let labels: Vec<_> =
             object.labels.as_map().iter().map(|(key, value)| format!("{key}={value}")).collect();
         let versions = object.versions.iter().map(|version| {
@@ -55,9 +55,9 @@ fn objects(manager: &Manager, class: Class) -> Vec<String> {
         let limit = object.limit.versions();
         format!("{name} {} limit {limit}: {}", labels.join(","), versions.join(" "))
     };
-    let mut all: Vec<_> = view.state.of_class(class).iter().map(|object| shown(object)).collect();
-    all.sort();
-    all
+    let mut descriptions: Vec<_> = view.state.of_class(class).iter().map(|object| describe(object)).collect();
+    descriptions.sort();
+    descriptions
 }
 
 #[test]
@@ -111,36 +111,36 @@ fn format_1_state_directory_is_fully_readable() {
 /// With `COFFER_WRITE_GOLDEN`, this writes the newest format's directory, which must not exist yet.
 #[test]
 fn the_newest_format_has_a_golden_directory() {
-    let folder = golden::folder(NEWEST);
+    let dir = golden::folder(NEWEST);
     if std::env::var_os("COFFER_WRITE_GOLDEN").is_none() {
-        return assert!(folder.join(LENGTHS).exists(), "{NEWEST} is missing");
+        return assert!(dir.join(LENGTHS).exists(), "{NEWEST} is missing");
     }
-    assert!(!folder.exists(), "{NEWEST} already exists; a new format needs a new directory");
+    assert!(!dir.exists(), "{NEWEST} already exists; a new format needs a new directory");
     let node = Node::for_test();
-    fill(&node.with_log_segments_of(64 << 10), &folder);
+    fill(&node.with_log_segments_of(64 << 10), &dir);
 }
 
-fn fill(node: &Node, folder: &Path) {
+fn fill(node: &Node, dir: &Path) {
     let daemon = node.start_cluster();
-    let say = |args: &[&str], input: &[u8]| node.coffer_reading(args, input).assert_ok();
-    let create = ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
-    say(&create, b"one");
-    say(&["secret", "rotate", "db-password", "-"], b"two");
-    say(&["secret", "rotate", "--label", "blue", "db-password", "-"], b"three");
-    say(&["secret", "rollback", "db-password"], b"");
-    say(&["secret", "create", "--version-limit", "10", "api-key", "-"], b"first");
-    say(&["secret", "create", "late", "-"], b"before");
-    say(&["config", "create", "motd", "-"], b"hello");
-    say(&["secret", "create", "large", "-"], &[b'v'; 60_000]);
-    let service = ["service", "create", "--name", "web", "--replicas", "0", "-d"];
-    say(&[&service[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
+    let run = |args: &[&str], input: &[u8]| node.coffer_reading(args, input).assert_ok();
+    let create_args = ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
+    run(&create_args, b"one");
+    run(&["secret", "rotate", "db-password", "-"], b"two");
+    run(&["secret", "rotate", "--label", "blue", "db-password", "-"], b"three");
+    run(&["secret", "rollback", "db-password"], b"");
+    run(&["secret", "create", "--version-limit", "10", "api-key", "-"], b"first");
+    run(&["secret", "create", "late", "-"], b"before");
+    run(&["config", "create", "motd", "-"], b"hello");
+    run(&["secret", "create", "large", "-"], &[b'v'; 60_000]);
+    let service_args = ["service", "create", "--name", "web", "--replicas", "0", "-d"];
+    run(&[&service_args[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
     // Rotating the data key also writes a snapshot.
-    say(&["cluster", "rotate-keys"], b"");
+    run(&["cluster", "rotate-keys"], b"");
     daemon.stop();
     let daemon = node.start();
-    say(&["secret", "rotate", "late", "-"], b"behind the snapshot");
-    say(&["secret", "activate", "db-password@3"], b"");
-    say(&["secret", "rotate", "--activate=false", "db-password", "-"], b"four");
+    run(&["secret", "rotate", "late", "-"], b"behind the snapshot");
+    run(&["secret", "activate", "db-password@3"], b"");
+    run(&["secret", "rotate", "--activate=false", "db-password", "-"], b"four");
     daemon.stop();
     let mut lengths = String::new();
     for (path, mut bytes) in files_below(&node.state_dir()) {
@@ -148,10 +148,10 @@ fn fill(node: &Node, folder: &Path) {
             continue;
         }
         lengths.push_str(&format!("{path} {}\n", bytes.len()));
-        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        bytes.truncate(used);
-        fs::create_dir_all(folder.join(&path).parent().unwrap()).unwrap();
-        fs::write(folder.join(&path), bytes).unwrap();
+        let used_len = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        bytes.truncate(used_len);
+        fs::create_dir_all(dir.join(&path).parent().unwrap()).unwrap();
+        fs::write(dir.join(&path), bytes).unwrap();
     }
-    fs::write(folder.join(LENGTHS), lengths).unwrap();
+    fs::write(dir.join(LENGTHS), lengths).unwrap();
 }

@@ -68,8 +68,8 @@ fn opens_are_authorized_across_rotation_and_daemon_restart() {
 /// Starts a service, waits until it reads `value`, and returns its process ID.
 fn start_reader(node: &Node, name: &str, isolation: &str, value: &str) -> u32 {
     let script = format!("{READER} # {}", marker(node, name));
-    let create = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
-    node.coffer(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
+    node.coffer(&[&create_args[..], &[isolation, "--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with(name, &format!("reads {value}"));
     reader(node, name)
 }

@@ -20,9 +20,9 @@ const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can 
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
-fn key_in(printed: &str) -> String {
-    let line = printed.lines().find_map(|line| line.trim().strip_prefix("SWMKEY-1-"));
-    format!("SWMKEY-1-{}", line.unwrap_or_else(|| panic!("no unlock key in {printed:?}")))
+fn key_in(output: &str) -> String {
+    let line = output.lines().find_map(|line| line.trim().strip_prefix("SWMKEY-1-"));
+    format!("SWMKEY-1-{}", line.unwrap_or_else(|| panic!("no unlock key in {output:?}")))
 }
 
 /// Enables autolock and returns the key. Any notes from the daemon go to stderr.
@@ -37,14 +37,14 @@ fn lock(node: &Node) -> String {
 /// Submits an unlock key, after waiting for the delay that the daemon imposes following a wrong
 /// key.
 fn try_unlock(node: &Node, key: &str) -> Run {
-    let mut last = None;
+    let mut last_run = None;
     wait_until("another key may be tried", || {
         let run = node.coffer_reading(&["cluster", "unlock"], format!("{key}\n").as_bytes());
         let is_early = run.stderr.contains("was tried a moment ago");
-        last = Some(run);
+        last_run = Some(run);
         !is_early
     });
-    last.expect("at least one attempt was made")
+    last_run.expect("at least one attempt was made")
 }
 
 #[track_caller]
@@ -82,16 +82,16 @@ fn docker_send(node: &Node, request: &str, body: &str) -> UnixStream {
 
 /// Sends a request to Docker's API and returns the whole response.
 fn docker(node: &Node, request: &str, body: &str) -> String {
-    let mut answer = String::new();
-    docker_send(node, request, body).read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    docker_send(node, request, body).read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Returns the HTTP request line for a swarm update, using the swarm's current version number.
 fn docker_update(node: &Node, query: &str) -> String {
-    let shown = docker(node, "GET /swarm", "");
+    let response = docker(node, "GET /swarm", "");
     let (_, index) =
-        shown.split_once(r#""Version":{"Index":"#).expect("the response has a version");
+        response.split_once(r#""Version":{"Index":"#).expect("the response has a version");
     let index: String = index.chars().take_while(char::is_ascii_digit).collect();
     format!("POST /swarm/update?version={index}{query}")
 }

@@ -50,7 +50,7 @@ fn majority_accepts_writes_during_random_commands_and_faults() {
     let writes = Writes::default();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        let _over = StopOnDrop(&is_over);
+        let _stop_guard = StopOnDrop(&is_over);
         let mut cluster = Cluster::form(&nodes, &writes, seed);
         for node in &nodes {
             scope.spawn(|| writes.keep_writing(node, &is_over));
@@ -150,10 +150,10 @@ impl<'a> Cluster<'a> {
     /// write to succeed.
     fn check_majority_serves(&mut self) {
         while !self.has_majority() {
-            let down = self
+            let index = self
                 .pick(|machine| !machine.is_running())
                 .expect("a machine is down if there is no majority");
-            self.start(down);
+            self.start(index);
         }
         let start = Instant::now();
         while !self.writes.has_succeeded_since(start) {
@@ -174,7 +174,7 @@ impl<'a> Cluster<'a> {
         if !self.lacks_majority() {
             return;
         }
-        let running = self.machines.iter().filter(|one| one.is_running());
+        let running = self.machines.iter().filter(|machine| machine.is_running());
         let calls: Vec<_> = running.map(|machine| machine.spawn(&["status"])).collect();
         for call in calls {
             let run = call.finish(WRITE_TIMEOUT + ALLOWANCE);
@@ -185,14 +185,14 @@ impl<'a> Cluster<'a> {
 
     /// Returns whether a majority is running in every voter set that could be active.
     fn has_majority(&self) -> bool {
-        let down = self.count(|one| !one.is_running() && one.vote != Vote::No);
-        down == 0 || self.count(|one| one.is_running() && one.vote == Vote::Yes) > down
+        let down_count = self.count(|machine| !machine.is_running() && machine.vote != Vote::No);
+        down_count == 0 || self.count(|machine| machine.is_running() && machine.vote == Vote::Yes) > down_count
     }
 
     /// Returns whether every voter set that could be active lacks a running majority.
     fn lacks_majority(&self) -> bool {
-        let running = self.count(|one| one.is_running() && one.vote != Vote::No);
-        running <= self.count(|one| !one.is_running() && one.vote == Vote::Yes)
+        let running = self.count(|machine| machine.is_running() && machine.vote != Vote::No);
+        running <= self.count(|machine| !machine.is_running() && machine.vote == Vote::Yes)
     }
 
     fn count(&self, matches: impl Fn(&Machine) -> bool) -> usize {
@@ -201,11 +201,11 @@ impl<'a> Cluster<'a> {
 
     /// Returns the indexes of the matching machines, in random order.
     fn shuffled(&mut self, matches: impl Fn(&Machine<'a>) -> bool) -> Vec<usize> {
-        let mut all: Vec<_> = (0..NODES).filter(|at| matches(&self.machines[*at])).collect();
-        for last in (1..all.len()).rev() {
-            all.swap(last, self.random.below(last + 1));
+        let mut indexes: Vec<_> = (0..NODES).filter(|index| matches(&self.machines[*index])).collect();
+        for last in (1..indexes.len()).rev() {
+            indexes.swap(last, self.random.below(last + 1));
         }
-        all
+        indexes
     }
 
     fn pick(&mut self, matches: impl Fn(&Machine<'a>) -> bool) -> Option<usize> {
@@ -213,23 +213,23 @@ impl<'a> Cluster<'a> {
     }
 
     /// Starts or resumes a machine, and unlocks it.
-    fn start(&mut self, at: usize) {
-        if !self.machines[at].is_running() {
-            self.journal.note(&format!("start {at}"));
-            self.machines[at].start(&self.printed_keys);
+    fn start(&mut self, index: usize) {
+        if !self.machines[index].is_running() {
+            self.journal.note(&format!("start {index}"));
+            self.machines[index].start(&self.printed_keys);
         }
     }
 
     fn start_all(&mut self) {
-        for at in self.shuffled(|_| true) {
-            self.start(at);
+        for index in self.shuffled(|_| true) {
+            self.start(index);
         }
     }
 
     fn describe(&self) -> String {
         let machines = self.machines.iter().enumerate();
         machines
-            .map(|(at, machine)| format!("--- {at}: {}\n", machine.describe()))
+            .map(|(index, machine)| format!("--- {index}: {}\n", machine.describe()))
             .collect::<Vec<_>>()
             .concat()
     }
@@ -240,11 +240,11 @@ impl Drop for Cluster<'_> {
         println!("{}{} acknowledged writes", self.journal.summary(), self.writes.total());
         if thread::panicking() {
             let name = format!("coffer-operations-{}", coffer_tests::scratch::random_name());
-            let folder = coffer_tests::scratch::failures_dir().join(name);
-            for (at, machine) in self.machines.iter_mut().enumerate() {
-                machine.preserve(&folder.join(at.to_string()));
+            let dir = coffer_tests::scratch::failures_dir().join(name);
+            for (index, machine) in self.machines.iter_mut().enumerate() {
+                machine.preserve(&dir.join(index.to_string()));
             }
-            println!("the logs and disks of all nodes are in {}", folder.display());
+            println!("the logs and disks of all nodes are in {}", dir.display());
         }
     }
 }

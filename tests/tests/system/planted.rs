@@ -26,9 +26,9 @@ struct Planted {
 
 impl Planted {
     /// Returns how long to watch for a violation. If no bug is enabled, returns the shorter
-    /// duration `sound`, because there is nothing to find.
-    fn look_for(&self, sound: Duration) -> Duration {
-        if self.bug.is_some() { WAIT_TIMEOUT } else { sound }
+    /// duration `baseline`, because there is nothing to find.
+    fn look_for(&self, baseline: Duration) -> Duration {
+        if self.bug.is_some() { WAIT_TIMEOUT } else { baseline }
     }
 
     fn node(&self) -> Node {
@@ -55,15 +55,15 @@ fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&Planted) -> V
     for bug in std::iter::once(None).chain(bugs.iter().copied().map(Some)) {
         let start = Instant::now();
         let verdict = run(&Planted { bug });
-        let took = start.elapsed();
+        let elapsed = start.elapsed();
         match (bug, verdict) {
             (None, verdict) => {
                 assert_eq!(verdict, Ok(()), "{check} should pass without a planted bug")
             }
             (Some(bug), Ok(())) => panic!("{check} does not find {bug}"),
-            (Some(bug), Err(found)) => {
-                println!("{bug}: found by {check} in {took:.1?}: {found}");
-                assert!(took < FOUND_WITHIN, "{check} took {took:?} to find {bug}");
+            (Some(bug), Err(violation)) => {
+                println!("{bug}: found by {check} in {elapsed:.1?}: {violation}");
+                assert!(elapsed < FOUND_WITHIN, "{check} took {elapsed:?} to find {bug}");
             }
         }
     }

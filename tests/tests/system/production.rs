@@ -46,9 +46,9 @@ fn mixed_workloads_survive_faults_and_a_restore() {
         .map_or(0, |text| text.parse().expect("COFFER_PRODUCTION_MINUTES is a number"));
     let hosts = Hosts::for_test(NODES);
     let engines = Engine::together(if minutes == 0 { 1 } else { 2 });
-    let node = |at: usize| {
-        let node = engines.get(at).map_or_else(Node::for_test, node_beside);
-        node.on_host(&hosts, at).with_log_segments_of(SEGMENT_BYTES)
+    let node = |index: usize| {
+        let node = engines.get(index).map_or_else(Node::for_test, node_beside);
+        node.on_host(&hosts, index).with_log_segments_of(SEGMENT_BYTES)
     };
     let nodes: Vec<Node> = (0..NODES).map(node).collect();
     let path = programs::install(nodes[0].scratch(), &["bao", "consul"]);
@@ -62,7 +62,7 @@ fn mixed_workloads_survive_faults_and_a_restore() {
     cluster.deploy(if minutes == 0 { "5s" } else { "15s" });
     let mut samples = Samples::default();
     thread::scope(|scope| {
-        let over = StopOnDrop(&is_over);
+        let stop_guard = StopOnDrop(&is_over);
         clients.spawn(scope, &nodes, &is_over);
         cluster.check_clients();
         if minutes > 0 {
@@ -71,7 +71,7 @@ fn mixed_workloads_survive_faults_and_a_restore() {
         }
         cluster.run_step(Operation::RotateUnlockKey, Fault::RebootAll);
         clients.run_programs();
-        drop(over);
+        drop(stop_guard);
         clients.wake_watcher();
     });
     cluster.check_restore();
@@ -112,9 +112,9 @@ fn run_phases(cluster: &mut Cluster, samples: &mut Samples, length: Duration) {
 }
 
 /// Removes a random item from the deck, which is refilled only when it is empty.
-fn draw<T: Copy>(deck: &mut Vec<T>, all: &[T], random: &mut SeededRng) -> T {
+fn draw<T: Copy>(deck: &mut Vec<T>, cards: &[T], random: &mut SeededRng) -> T {
     if deck.is_empty() {
-        deck.extend(all);
+        deck.extend(cards);
     }
     deck.swap_remove(random.below(deck.len()))
 }

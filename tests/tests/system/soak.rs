@@ -46,7 +46,7 @@ fn create(node: &Node, class: &str, writer: usize) {
     Wire::of(node).call(&path, request.encode_to_vec()).expect("the object is created");
 }
 
-fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &AtomicU64) {
+fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, write_count: &AtomicU64) {
     let wire = Wire::lazy(node);
     let path = format!("/coffer.v1.{class}/Rotate");
     let version = NewVersion { reference: name(writer), value: vec![b'v'; 1_024], expected: 0 };
@@ -58,9 +58,9 @@ fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &A
     };
     let request = request.encode_to_vec();
     while !is_over.load(Ordering::Relaxed) {
-        let answer = wire.call_within(WRITE_TIMEOUT, &path, request.clone());
-        if answer.is_some_and(|answer| answer.is_ok()) {
-            done.fetch_add(1, Ordering::Relaxed);
+        let response = wire.call_within(WRITE_TIMEOUT, &path, request.clone());
+        if response.is_some_and(|response| response.is_ok()) {
+            write_count.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -77,46 +77,46 @@ fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
     }
     (0..WRITERS).for_each(|writer| create(&nodes[0], "Configs", writer));
     let is_over = AtomicBool::new(false);
-    let done = AtomicU64::new(0);
+    let write_count = AtomicU64::new(0);
     let start = Instant::now();
-    let first = leader(&nodes.each_ref());
+    let leader_index = leader(&nodes.each_ref());
     thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let node = &nodes[first];
+            let node = &nodes[leader_index];
             let is_over = &is_over;
-            let done = &done;
-            scope.spawn(move || write(node, "Configs", writer, is_over, done));
+            let write_count = &write_count;
+            scope.spawn(move || write(node, "Configs", writer, is_over, write_count));
         }
         let is_enough = || {
-            let snapshot = status(&nodes[first]).and_then(|one| one["SnapshotIndex"].as_u64());
-            done.load(Ordering::Relaxed) > 100 && snapshot.is_some_and(|index| index > 100)
+            let snapshot = status(&nodes[leader_index]).and_then(|status| status["SnapshotIndex"].as_u64());
+            write_count.load(Ordering::Relaxed) > 100 && snapshot.is_some_and(|index| index > 100)
         };
-        let _over = StopOnDrop(&is_over);
+        let _stop_guard = StopOnDrop(&is_over);
         let mut round = 0;
         // A busy machine needs longer to produce enough writes and a snapshot.
         while (start.elapsed() < length
             || start.elapsed() < coffer_tests::wait::WAIT_TIMEOUT && !is_enough())
             && daemons.iter_mut().all(|daemon| !daemon.has_exited())
         {
-            let away = (first + 1 + round % 2) % 3;
+            let paused = (leader_index + 1 + round % 2) % 3;
             // Some pauses are long enough for the entries that the follower needs to be purged.
-            daemons[away].signal(Signal::STOP);
+            daemons[paused].signal(Signal::STOP);
             thread::sleep(Duration::from_millis(if round % 3 == 0 { 2_500 } else { 300 }));
-            daemons[away].signal(Signal::CONT);
+            daemons[paused].signal(Signal::CONT);
             thread::sleep(Duration::from_millis(700));
             round += 1;
         }
     });
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     for daemon in &mut daemons {
         assert!(!daemon.has_exited(), "a manager exited:\n{}", daemon.log());
         assert!(!daemon.log().contains("stopped unexpectedly"), "{}", daemon.log());
     }
-    let index = |node| status(node).and_then(|status| status["SnapshotIndex"].as_u64());
-    let done = done.into_inner();
-    let snapshot = index(&nodes[first]).unwrap_or_default();
-    println!("{done} writes in {took:.0?}; the newest snapshot is at index {snapshot}");
-    assert!(done > 100 && snapshot > 100, "{done} writes, snapshot at {snapshot}");
+    let snapshot_index = |node| status(node).and_then(|status| status["SnapshotIndex"].as_u64());
+    let write_count = write_count.into_inner();
+    let snapshot = snapshot_index(&nodes[leader_index]).unwrap_or_default();
+    println!("{write_count} writes in {elapsed:.0?}; the newest snapshot is at index {snapshot}");
+    assert!(write_count > 100 && snapshot > 100, "{write_count} writes, snapshot at {snapshot}");
     for node in &nodes {
         wait_until("every manager serves reads", || node.coffer(&["config", "ls"]).code == Some(0));
     }

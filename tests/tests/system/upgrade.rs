@@ -27,13 +27,13 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
     needs::fuse();
     let nodes = cluster::nodes::<4>();
     let reader = load::reader();
-    let from = std::env::var_os("COFFER_UPGRADE_FROM").map(PathBuf::from);
-    let is_long = from.is_some();
-    let old = Build::copy("old", &from.unwrap_or_else(|| binaries::programs().to_owned()));
+    let old_dir = std::env::var_os("COFFER_UPGRADE_FROM").map(PathBuf::from);
+    let is_long = old_dir.is_some();
+    let old = Build::copy("old", &old_dir.unwrap_or_else(|| binaries::programs().to_owned()));
     let new = Build::copy("new", binaries::programs());
     if is_long {
-        let same = Command::new("cmp").arg("-s").args([old.cofferd(), new.cofferd()]).status();
-        assert!(!same.unwrap().success(), "COFFER_UPGRADE_FROM contains this build");
+        let comparison = Command::new("cmp").arg("-s").args([old.cofferd(), new.cofferd()]).status();
+        assert!(!comparison.unwrap().success(), "COFFER_UPGRADE_FROM contains this build");
     }
     let nodes = nodes.map(|node| old.provision(node));
     let _orphans = Orphans(&nodes);
@@ -52,9 +52,9 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
     load.check(&fleet);
 
     // The supervisors still run the old build, and must accept the new daemons' tasks.
-    let create = words("service create -d --name later --mode global --secret kept -- sh -c");
+    let create_args = words("service create -d --name later --mode global --secret kept -- sh -c");
     let script = "cat /run/secrets/kept; echo; exec sleep 1000";
-    nodes[0].coffer(&[&create[..], &[script]].concat()).assert_ok();
+    nodes[0].coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     wait_until("a new task reads its secret on every node", || {
         let logs = nodes[0].coffer(&words("service logs later")).stdout;
         logs.matches("from before").count() == nodes.len()
@@ -77,9 +77,9 @@ fn roll<'a>(fleet: &mut Fleet<'a>, load: &Load<'_>, builds: [&'a Build; 2]) {
     fleet.reload(fleet.elect(new), old);
     assert_serves(fleet, load, old, builds);
 
-    for at in 0..MANAGERS {
-        if !fleet.runs(at, new) {
-            fleet.reload(at, new);
+    for index in 0..MANAGERS {
+        if !fleet.runs(index, new) {
+            fleet.reload(index, new);
             load.wait_for_progress();
         }
     }
@@ -91,11 +91,11 @@ fn roll<'a>(fleet: &mut Fleet<'a>, load: &Load<'_>, builds: [&'a Build; 2]) {
     assert_serves(fleet, load, new, builds);
 }
 
-/// Asserts that the cluster serves the load and both clients while `leading` runs on the leader.
-fn assert_serves(fleet: &Fleet<'_>, load: &Load<'_>, leading: &Build, [old, new]: [&Build; 2]) {
+/// Asserts that the cluster serves the load and both clients while `leader_build` runs on the leader.
+fn assert_serves(fleet: &Fleet<'_>, load: &Load<'_>, leader_build: &Build, [old, new]: [&Build; 2]) {
     // A busy machine can cause an election, and then the round says nothing about this leader.
     let leader = wait_for("one leader serves a whole round", || {
-        let leader = fleet.elect(leading);
+        let leader = fleet.elect(leader_build);
         load.wait_for_progress();
         (cluster::leader(&fleet.managers()) == leader).then_some(leader)
     });
@@ -107,7 +107,7 @@ fn assert_serves(fleet: &Fleet<'_>, load: &Load<'_>, leading: &Build, [old, new]
         }
     }
     fleet.rotate_data_key();
-    println!("node {leader} served as the leader with {leading}");
+    println!("node {leader} served as the leader with {leader_build}");
 }
 
 /// A backup file, and the names of configs that it must contain.
@@ -123,8 +123,8 @@ impl Backup {
         build.coffer(node, "secret create kept -", "from before").assert_ok();
         let configs = build.coffer(node, Self::LIST, "").assert_ok();
         let path = node.scratch().path("backup.age");
-        let save = format!("backup save -r {RECIPIENT} {}", path.display());
-        build.coffer(node, &save, "").assert_ok();
+        let command = format!("backup save -r {RECIPIENT} {}", path.display());
+        build.coffer(node, &command, "").assert_ok();
         Self { path, configs }
     }
 

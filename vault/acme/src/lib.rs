@@ -36,14 +36,14 @@ pub async fn serve(calls: Calls, origin: Option<String>, request: Request) -> Re
     };
     let mut client = AcmeClient::new(calls);
     let is_post = request.method() == Method::POST;
-    let routed = route(&mut client, &base, request).await;
-    let mut response = routed.unwrap_or_else(|problem| problem.response(&base));
+    let result = route(&mut client, &base, request).await;
+    let mut response = result.unwrap_or_else(|problem| problem.response(&base));
     // A client needs a new nonce to retry after an error.
     if is_post
         && !response.headers().contains_key(REPLAY_NONCE)
-        && let Ok(fresh) = client.nonce(v1::AcmeNonceRequest {}).await
+        && let Ok(reply) = client.nonce(v1::AcmeNonceRequest {}).await
     {
-        response = ([(REPLAY_NONCE, fresh.into_inner().nonce)], response).into_response();
+        response = ([(REPLAY_NONCE, reply.into_inner().nonce)], response).into_response();
     }
     let index = format!("<{base}/directory>;rel=\"index\"");
     ([(LINK, index.as_str()), (CACHE_CONTROL, "no-store")], response).into_response()
@@ -78,7 +78,7 @@ async fn route(
             let jws = read_jws(request).await?;
             let reply = client.submit(v1::AcmeRequest { url, jws }).await?.into_inner();
             let status = if reply.is_created { StatusCode::CREATED } else { StatusCode::OK };
-            let body = reply.resource.map(|one| resource::render(base, one)).unwrap_or_default();
+            let body = reply.resource.map(|resource| resource::render(base, resource)).unwrap_or_default();
             Ok((status, [(REPLAY_NONCE, reply.nonce)], body).into_response())
         }
         _ => {

@@ -39,22 +39,22 @@ impl Problem {
     pub(crate) fn response(&self, base: &str) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let location = self.account.as_ref().map(|id| [(LOCATION, format!("{base}/account/{id}"))]);
-        let retry = match status {
+        let retry_after = match status {
             StatusCode::TOO_MANY_REQUESTS => Some([(RETRY_AFTER, "60")]),
             StatusCode::SERVICE_UNAVAILABLE => Some([(RETRY_AFTER, "5")]),
             _ => None,
         };
-        let kind = [(CONTENT_TYPE, "application/problem+json")];
-        (status, location, retry, kind, json(self)).into_response()
+        let content_type = [(CONTENT_TYPE, "application/problem+json")];
+        (status, location, retry_after, content_type, json(self)).into_response()
     }
 }
 
 impl From<Status> for Problem {
     fn from(error: Status) -> Self {
-        let known = v1::AcmeProblem::decode(error.details()).unwrap_or_default();
+        let details = v1::AcmeProblem::decode(error.details()).unwrap_or_default();
         let (kind, status) = match error.code() {
-            _ if !known.kind.is_empty() => {
-                (known.kind.as_str(), known.http_status.try_into().unwrap_or(500))
+            _ if !details.kind.is_empty() => {
+                (details.kind.as_str(), details.http_status.try_into().unwrap_or(500))
             }
             Code::InvalidArgument | Code::OutOfRange => ("malformed", 400),
             Code::PermissionDenied => ("unauthorized", 403),
@@ -62,14 +62,14 @@ impl From<Status> for Problem {
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => ("serverInternal", 503),
             _ => ("serverInternal", 500),
         };
-        let subproblems = known.subproblems.into_iter().map(|one| Self {
-            identifier: one.identifier.map(|name| Box::new(name.into())),
-            ..Self::new(&one.kind, status, &one.detail)
+        let subproblems = details.subproblems.into_iter().map(|subproblem| Self {
+            identifier: subproblem.identifier.map(|name| Box::new(name.into())),
+            ..Self::new(&subproblem.kind, status, &subproblem.detail)
         });
         Self {
             subproblems: subproblems.collect(),
-            algorithms: known.algorithms,
-            account: known.account,
+            algorithms: details.algorithms,
+            account: details.account,
             ..Self::new(kind, status, error.message())
         }
     }

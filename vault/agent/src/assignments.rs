@@ -59,24 +59,24 @@ impl Assignments {
         }
         self.reached = message.results_in;
         let has_more = message.coffer_goes_on;
-        let mut given =
+        let mut update =
             AssignmentUpdate { is_complete, tasks: Vec::new(), values: Vec::new(), has_more };
         for change in message.changes {
-            let is_there = change.action() == AssignmentAction::Update;
+            let is_present = change.action() == AssignmentAction::Update;
             let (class, value) = match change.assignment.unwrap_or_default().item {
                 None => return Err(parse_error()),
                 Some(Item::Task(task)) => {
                     let id = TaskId::parse(&task.id).map_err(|_| parse_error())?;
-                    let task = is_there.then(|| assignment_from(&task)).transpose()?;
-                    given.tasks.push((id, task));
+                    let task = is_present.then(|| assignment_from(&task)).transpose()?;
+                    update.tasks.push((id, task));
                     continue;
                 }
                 Some(Item::Secret(value)) => (Class::Secret, value),
                 Some(Item::Config(value)) => (Class::Config, value),
             };
-            given.values.push(value_from(class, value, is_there)?);
+            update.values.push(value_from(class, value, is_present)?);
         }
-        Ok(given)
+        Ok(update)
     }
 }
 
@@ -85,23 +85,23 @@ fn parse_error() -> Status {
 }
 
 fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
-    let state = |number| TaskState::from_number(number).ok_or_else(parse_error);
+    let parse_state = |number| TaskState::from_number(number).ok_or_else(parse_error);
     let spec = Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty());
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
     let spec = spec.and_then(|bytes| task_of_bytes(bytes).ok()).map(Arc::new);
-    let about = task.service_annotations.clone().unwrap_or_default();
-    let service_name = about.name;
+    let annotations = task.service_annotations.clone().unwrap_or_default();
+    let service_name = annotations.name;
     let slot = task.slot;
-    let known = ServiceId::parse(&task.service_id).ok().zip(Labels::parse(about.labels).ok());
+    let identity = ServiceId::parse(&task.service_id).ok().zip(Labels::parse(annotations.labels).ok());
     let team = task.coffer_team.clone();
-    let facts = known.map(|(service, labels)| Facts { service, service_name, labels, slot, team });
+    let facts = identity.map(|(service, labels)| Facts { service, service_name, labels, slot, team });
     let versions = task.coffer_versions.iter().map(|number| Some(*number).filter(|n| *n > 0));
     Ok(Assignment {
         spec,
         facts: facts.map(Arc::new),
-        desired: state(task.desired_state)?,
-        reached: state(task.status.as_ref().map_or(0, |status| status.state))?,
+        desired: parse_state(task.desired_state)?,
+        reached: parse_state(task.status.as_ref().map_or(0, |status| status.state))?,
         versions: versions.collect(),
         seen: task.coffer_seen,
         certificates_revision: task.coffer_certificates_revision,
@@ -111,15 +111,15 @@ fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
 fn value_from(
     class: Class,
     value: AssignedValue,
-    is_there: bool,
+    is_present: bool,
 ) -> Result<(ValueKey, Option<Value>), Status> {
     let (object, version) = value.id.split_once(".v").ok_or_else(parse_error)?;
     let object = ObjectId::parse(object).map_err(|_| parse_error())?;
-    let (version, field) = version.split_once(".f").map_or((version, None), |(a, b)| (a, Some(b)));
+    let (version, field) = version.split_once(".f").map_or((version, None), |(version, field)| (version, Some(field)));
     let field = field.map(str::parse).transpose().map_err(|_| parse_error())?.map(FieldDigest);
     let version = version.parse().map_err(|_| parse_error())?;
     let key = ValueKey { class, object, version, field };
-    if !is_there {
+    if !is_present {
         return Ok((key, None));
     }
     // The message's own buffer is wiped when it is freed.
@@ -127,8 +127,8 @@ fn value_from(
     let is_template = templating.is_some();
     let content = Guarded::filled(data.len(), |bytes| bytes.copy_from_slice(&data));
     let content = content.map_err(|error| Status::resource_exhausted(error.to_string()))?;
-    let at = value.meta.unwrap_or_default().created_at;
-    let created_at = Timestamp::from_nanos(nanos_of(at));
+    let timestamp = value.meta.unwrap_or_default().created_at;
+    let created_at = Timestamp::from_nanos(nanos_of(timestamp));
     Ok((key, Some(Value { created_at, is_template, content: Arc::new(content) })))
 }
 
@@ -165,7 +165,7 @@ impl Reporter {
 
 fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
-    let held = report.held.iter().flatten();
+    let held_versions = report.held.iter().flatten();
     let container = status.container.as_ref();
     // A container status always includes an exit code. Omit it for a task that stopped without one,
     // which would otherwise look like a success.
@@ -177,14 +177,14 @@ fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
             state: status.state.number(),
             err: status.error.clone(),
             container: has_container_status.then(|| swarmkit::ContainerStatus {
-                container_id: container.map_or_else(String::new, |known| known.id.clone()),
+                container_id: container.map_or_else(String::new, |container| container.id.clone()),
                 exit_code: status.exit_code.unwrap_or(0),
             }),
-            port_status: container.map(|known| swarmkit::PortStatus {
-                ports: known.ports.iter().copied().map(port_to).collect(),
+            port_status: container.map(|container| swarmkit::PortStatus {
+                ports: container.ports.iter().copied().map(port_to).collect(),
             }),
         }),
-        coffer_held: held
+        coffer_held: held_versions
             .map(|held| swarmkit::HeldVersion {
                 object: held.object.to_string(),
                 version: held.version,

@@ -86,8 +86,8 @@ impl Budget {
     /// Creates an empty charge for a task. The charge counts against the service's team or, if it
     /// has no team, against the first word of the service's name.
     pub(super) fn open(&self, team: &str, service: &str) -> Charge {
-        let word = || service.split(['-', '_', '.']).next().unwrap_or_default();
-        let prefix = if team.is_empty() { word() } else { team }.to_ascii_lowercase();
+        let first_word = || service.split(['-', '_', '.']).next().unwrap_or_default();
+        let prefix = if team.is_empty() { first_word() } else { team }.to_ascii_lowercase();
         let queues = self.queues.of(prefix.clone(), || {
             let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
             Queues {
@@ -114,24 +114,24 @@ impl Charge {
     /// Waits until the team may start another task. The task counts as starting until the permit is
     /// dropped.
     pub(super) async fn begin_start(&self) -> Option<SemaphorePermit<'_>> {
-        let start = self.queues.starts.acquire().await.ok();
+        let permit = self.queues.starts.acquire().await.ok();
         self.take_turn().await;
-        start
+        permit
     }
 
     /// Raises the charge to `bytes` if the budget has room.
     pub(super) fn raise(&self, bytes: usize) -> Result<(), OverBudget> {
         let used = &mut *self.budget.used.lock();
         let total = self.budget.bytes;
-        let own = used.get(&self.prefix).copied().unwrap_or(0);
+        let prefix_used = used.get(&self.prefix).copied().unwrap_or(0);
         let free = (total - self.budget.for_ended()).saturating_sub(used.values().sum());
-        let free = free.min((total / PREFIX_SHARE).saturating_sub(own));
-        let more = bytes.saturating_sub(self.bytes.load(Ordering::Relaxed));
-        if more > free {
+        let free = free.min((total / PREFIX_SHARE).saturating_sub(prefix_used));
+        let extra = bytes.saturating_sub(self.bytes.load(Ordering::Relaxed));
+        if extra > free {
             let prefix = self.prefix.clone();
-            return Err(OverBudget { needed: more >> 10, free: free >> 10, prefix });
+            return Err(OverBudget { needed: extra >> 10, free: free >> 10, prefix });
         }
-        self.add(used, more);
+        self.add(used, extra);
         Ok(())
     }
 
@@ -149,9 +149,9 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         let mut used = self.budget.used.lock();
-        let left = used.remove(&self.prefix).unwrap_or(0).saturating_sub(*self.bytes.get_mut());
-        if left > 0 {
-            used.insert(self.prefix.clone(), left);
+        let remaining = used.remove(&self.prefix).unwrap_or(0).saturating_sub(*self.bytes.get_mut());
+        if remaining > 0 {
+            used.insert(self.prefix.clone(), remaining);
         }
     }
 }
@@ -182,15 +182,15 @@ mod tests {
     #[tokio::test]
     async fn large_team_does_not_starve_another_team() {
         let budget = Budget::new(0);
-        let done = Arc::new(AtomicUsize::new(0));
-        let run = async |charge: Charge, done: Arc<AtomicUsize>| {
+        let finished = Arc::new(AtomicUsize::new(0));
+        let run = async |charge: Charge, finished: Arc<AtomicUsize>| {
             charge.take_turn().await;
-            done.fetch_add(1, Ordering::Relaxed)
+            finished.fetch_add(1, Ordering::Relaxed)
         };
-        let step = |service| tokio::spawn(run(budget.open("", service), Arc::clone(&done)));
+        let step = |service| tokio::spawn(run(budget.open("", service), Arc::clone(&finished)));
         (0..1_000).for_each(|_| drop(step("shop-web")));
-        let before = step("bank-web").await.unwrap();
-        assert!(before < 100, "the other team waited for {before} steps");
+        let steps_before = step("bank-web").await.unwrap();
+        assert!(steps_before < 100, "the other team waited for {steps_before} steps");
     }
 
     #[test]

@@ -102,7 +102,7 @@ impl CertificateSet {
         service: ServiceId,
         (owner, group): (u32, u32),
     ) -> Result<Vec<File>, RunError> {
-        let file = |(name, mode, content)| {
+        let to_file = |(name, mode, content)| {
             Ok(File {
                 name: FileName::parse(&format!("{}/{name}", grant.target))
                     .map_err(|source| RunError::Target(grant.target.clone(), source))?,
@@ -122,7 +122,7 @@ impl CertificateSet {
             ("ca.pem", PUBLIC_MODE, &self.roots),
             ("both.pem", grant.key_mode, &self.both),
         ];
-        parts.into_iter().map(file).collect()
+        parts.into_iter().map(to_file).collect()
     }
 }
 
@@ -160,8 +160,8 @@ impl HeldCertificate {
 
 /// Concatenates a key and certificates in guarded memory.
 fn guarded(key: &[u8], certificates: &str) -> Result<Arc<Guarded>, GuardError> {
-    let fill = |room: &mut [u8]| {
-        let (first, second) = room.split_at_mut(key.len());
+    let fill = |buffer: &mut [u8]| {
+        let (first, second) = buffer.split_at_mut(key.len());
         first.copy_from_slice(key);
         second.copy_from_slice(certificates.as_bytes());
     };

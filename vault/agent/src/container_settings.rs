@@ -11,21 +11,21 @@ use super::templates::Renderer;
 
 /// Renders the templates in mount paths and volume names for a task, as Docker does.
 pub(super) fn filled(
-    filler: &Renderer<'_>,
+    renderer: &Renderer<'_>,
     options: &ContainerOptions,
 ) -> Result<ContainerOptions, RunError> {
     let mut options = options.clone();
     for mount in &mut options.mounts {
-        mount.target = filler.text(&mount.target)?;
+        mount.target = renderer.text(&mount.target)?;
         match &mut mount.source {
-            Source::Bind { path, .. } => *path = filler.text(path)?,
-            Source::Volume(volume) => volume.name = filler.text(&volume.name)?,
+            Source::Bind { path, .. } => *path = renderer.text(path)?,
+            Source::Volume(volume) => volume.name = renderer.text(&volume.name)?,
             Source::Tmpfs { .. } => {}
         }
     }
     // Validate again, because a template may have expanded to something forbidden.
     options.validate()?;
-    filler.spec().validate_links(&options)?;
+    renderer.spec().validate_links(&options)?;
     Ok(options)
 }
 
@@ -56,7 +56,7 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         has_tty,
         is_stdin_open,
     } = options;
-    let mut host = Map::new();
+    let mut host_config = Map::new();
     let network = match network {
         Network::Runner => Value::Null,
         Network::Host => "host".into(),
@@ -83,16 +83,16 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
     ] {
         let defaults = [json!(0), json!(false), json!([]), json!({}), Value::Null];
         if !defaults.contains(&value) {
-            host.insert(name.to_owned(), value);
+            host_config.insert(name.to_owned(), value);
         }
     }
-    host.extend(init.map(|init| ("Init".to_owned(), init.into())));
+    host_config.extend(init.map(|init| ("Init".to_owned(), init.into())));
     if *log != LogDriver::default() {
-        host.insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
+        host_config.insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
     }
     let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();
-    let mut settings = json!({"HostConfig": host, "ExposedPorts": exposed});
-    for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|one| *one.1) {
+    let mut settings = json!({"HostConfig": host_config, "ExposedPorts": exposed});
+    for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|flag| *flag.1) {
         settings[name] = true.into();
     }
     settings
@@ -102,13 +102,13 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
 /// version 25 accept only one network at creation.
 pub(super) fn with_network(
     mut settings: Value,
-    first: Option<&Attachment>,
+    attachment: Option<&Attachment>,
     service: &str,
 ) -> Value {
-    if let Some(first) = first {
-        settings["HostConfig"]["NetworkMode"] = first.network.as_str().into();
-        settings["NetworkingConfig"]["EndpointsConfig"][&first.network] =
-            json!({"Aliases": first.names(service)});
+    if let Some(attachment) = attachment {
+        settings["HostConfig"]["NetworkMode"] = attachment.network.as_str().into();
+        settings["NetworkingConfig"]["EndpointsConfig"][&attachment.network] =
+            json!({"Aliases": attachment.names(service)});
     }
     settings
 }
@@ -128,9 +128,9 @@ fn bindings(ports: &[Port]) -> Value {
     for port in ports {
         let published =
             if port.published == 0 { String::new() } else { port.published.to_string() };
-        let known = bindings.entry(port_key(*port)).or_insert_with(|| json!([]));
-        if let Value::Array(known) = known {
-            known.push(json!({"HostPort": published}));
+        let entry = bindings.entry(port_key(*port)).or_insert_with(|| json!([]));
+        if let Value::Array(list) = entry {
+            list.push(json!({"HostPort": published}));
         }
     }
     Value::Object(bindings)
@@ -153,13 +153,13 @@ mod tests {
         let bind = Source::Bind { path: "/srv".into(), propagation: "rslave".into() };
         let volume = Volume { name: "data".into(), driver: "nfs".into(), ..Volume::default() };
         let tmpfs = Source::Tmpfs { bytes: 4096, mode: 0o700 };
-        let at = |target: &str, source| Mount {
+        let mount = |target: &str, source| Mount {
             target: target.into(),
             is_read_only: target == "/a",
             source,
         };
         let options = ContainerOptions {
-            mounts: vec![at("/a", bind), at("/b", Source::Volume(volume)), at("/c", tmpfs)],
+            mounts: vec![mount("/a", bind), mount("/b", Source::Volume(volume)), mount("/c", tmpfs)],
             ports: vec![port(0), port(5353)],
             limits: Limits { nano_cpus: 5, memory_bytes: 6, pids: 7 },
             privileges: Privileges { dropped: vec!["ALL".into()], ..Privileges::default() },

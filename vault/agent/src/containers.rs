@@ -44,44 +44,44 @@ pub(super) struct ContainerClaim {
 }
 
 impl Containers {
-    /// Starts the background job that removes orphaned containers. `held` lists the tasks inherited
+    /// Starts the background job that removes orphaned containers. `inherited` lists the tasks inherited
     /// from a previous daemon, whose containers must be kept.
     pub(super) fn start(
         engine: Engine,
         node_id: String,
         pool: NetworkPool,
-        held: impl Iterator<Item = TaskId>,
+        inherited: impl Iterator<Item = TaskId>,
     ) -> Arc<Self> {
-        let claimed = Mutex::new(held.map(|task| (task, Vec::new())).collect());
+        let claimed = Mutex::new(inherited.map(|task| (task, Vec::new())).collect());
         let (bridges, ended) = Default::default();
-        let all = Arc::new(Self { engine, node_id, pool, claimed, bridges, ended });
-        tokio::spawn(sweep(Arc::downgrade(&all)));
-        all
+        let containers = Arc::new(Self { engine, node_id, pool, claimed, bridges, ended });
+        tokio::spawn(sweep(Arc::downgrade(&containers)));
+        containers
     }
 
     /// Registers a task, so that its container and networks are not removed as orphans.
     pub(super) fn claim(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> ContainerClaim {
-        self.claimed.lock().insert(task, networks.iter().map(|one| one.network.clone()).collect());
+        self.claimed.lock().insert(task, networks.iter().map(|attachment| attachment.network.clone()).collect());
         ContainerClaim { all: Arc::clone(self), task }
     }
 
     /// Creates any missing bridge networks for a task that was registered with `claim`.
     pub(super) async fn make_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
         for Attachment { network, .. } in networks {
-            let _alone = self.bridges.lock().await;
+            let _guard = self.bridges.lock().await;
             self.engine.create_bridge(network, &self.node_id, self.pool).await?;
         }
         Ok(())
     }
 
     async fn sweep(&self) -> Result<(), LocalError> {
-        let is_held = |task: &str| {
+        let is_claimed = |task: &str| {
             TaskId::parse(task).is_ok_and(|task| self.claimed.lock().contains_key(&task))
         };
-        self.engine.sweep(&self.node_id, is_held).await?;
-        let is_wanted = |name: &str| self.claimed.lock().values().flatten().any(|one| one == name);
-        let _alone = self.bridges.lock().await;
-        self.engine.sweep_bridges(&self.node_id, is_wanted).await
+        self.engine.sweep(&self.node_id, is_claimed).await?;
+        let is_in_use = |name: &str| self.claimed.lock().values().flatten().any(|network| network == name);
+        let _guard = self.bridges.lock().await;
+        self.engine.sweep_bridges(&self.node_id, is_in_use).await
     }
 }
 
@@ -104,23 +104,23 @@ pub(super) fn clear_staging_dirs(run_dir: &Path) {
     let is_staging = |entry: &fs::DirEntry| {
         entry.file_name().as_encoded_bytes().starts_with(STAGING_PREFIX.as_bytes())
     };
-    for way in entries.filter(is_staging).map(|entry| entry.path()) {
+    for dir in entries.filter(is_staging).map(|entry| entry.path()) {
         // Ignore errors, because the directory may have nothing mounted on it.
-        rustix::mount::unmount(&way, UnmountFlags::DETACH).ok();
-        if let Err(error) = fs::remove_dir(&way) {
-            tracing::warn!(way = %way.display(), %error, "cannot remove a container's staging directory");
+        rustix::mount::unmount(&dir, UnmountFlags::DETACH).ok();
+        if let Err(error) = fs::remove_dir(&dir) {
+            tracing::warn!(way = %dir.display(), %error, "cannot remove a container's staging directory");
         }
     }
 }
 
 /// Removes unclaimed containers and bridges, at startup and whenever a task finishes.
-async fn sweep(all: Weak<Containers>) {
+async fn sweep(weak: Weak<Containers>) {
     let mut last_error = String::new();
-    while let Some(containers) = all.upgrade() {
-        let swept = containers.sweep().await;
+    while let Some(containers) = weak.upgrade() {
+        let result = containers.sweep().await;
         let ended = Arc::clone(&containers.ended);
         drop(containers);
-        match swept {
+        match result {
             Ok(()) => ended.notified().await,
             Err(error) => {
                 let error = coffer_os::error_chain::chain(&error);

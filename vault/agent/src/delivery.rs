@@ -64,9 +64,9 @@ pub struct DeliveryContext {
 struct CountGuard(Arc<AtomicUsize>);
 
 impl CountGuard {
-    fn increment(of: &Arc<AtomicUsize>) -> Self {
-        of.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(of))
+    fn increment(counter: &Arc<AtomicUsize>) -> Self {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(counter))
     }
 }
 
@@ -187,13 +187,13 @@ impl Delivery {
     /// Publishes one task's files, and returns the mount to attach inside the task.
     pub(super) fn deliver(
         &self,
-        wanted: Wanted,
+        method: Wanted,
         files: Vec<File>,
-        reader: TaskIdentity,
+        identity: TaskIdentity,
     ) -> Result<(DeliveredDirectory, OwnedFd), DeliveryError> {
         let id = SubtreeId::from_random(entropy::random());
-        let backend = match (wanted, &self.shared) {
-            (Wanted::Strict, _) => FileBackend::Dedicated(self.dedicated(id, files, reader)?),
+        let backend = match (method, &self.shared) {
+            (Wanted::Strict, _) => FileBackend::Dedicated(self.dedicated(id, files, identity)?),
             (Wanted::Shared, Some(shared)) => {
                 shared.publish(id, files)?;
                 FileBackend::Shared(Arc::clone(shared), id)
@@ -202,57 +202,57 @@ impl Delivery {
                 FileBackend::Memory(RamFiles::publish(&files).map_err(DeliveryError::Mount)?)
             }
         };
-        let delivered =
+        let directory =
             DeliveredDirectory { backend, context: self.context.clone(), is_ours: true };
-        delivered.read_by(reader);
-        let mount = delivered.tree().map_err(DeliveryError::Mount)?;
-        Ok((delivered, mount))
+        directory.read_by(identity);
+        let mount = directory.tree().map_err(DeliveryError::Mount)?;
+        Ok((directory, mount))
     }
 
     fn dedicated(
         &self,
         id: SubtreeId,
         files: Vec<File>,
-        reader: TaskIdentity,
+        identity: TaskIdentity,
     ) -> Result<DedicatedFileSystem, DeliveryError> {
         if !self.has_fuse {
             return Err(DeliveryError::NoFuse);
         }
-        let counted = CountGuard::increment(&self.context.alone);
+        let guard = CountGuard::increment(&self.context.alone);
         if self.context.alone.load(Ordering::Relaxed) > DEDICATED_MAX {
             return Err(DeliveryError::TooMany);
         }
         let key = entropy::random();
-        let (uid, gid) = reader.user;
-        let alone = ExclusiveOwner { id, uid, gid };
-        let system = FileSystem::start(options(key, Some(alone), &self.context))?;
+        let (uid, gid) = identity.user;
+        let owner = ExclusiveOwner { id, uid, gid };
+        let system = FileSystem::start(options(key, Some(owner), &self.context))?;
         system.publish(id, files)?;
-        Ok(DedicatedFileSystem { system: Some(system), alone, key, _counted: counted })
+        Ok(DedicatedFileSystem { system: Some(system), alone: owner, key, _counted: guard })
     }
 }
 
 /// Returns the name under which the supervisor stores a file system's poll waiters.
-pub(super) fn waiters(alone: Option<ExclusiveOwner>) -> String {
-    alone.map_or_else(|| WAITERS.to_owned(), |alone| format!("{WAITERS}-{}", alone.id.number()))
+pub(super) fn waiters(owner: Option<ExclusiveOwner>) -> String {
+    owner.map_or_else(|| WAITERS.to_owned(), |owner| format!("{WAITERS}-{}", owner.id.number()))
 }
 
 pub(super) fn options(
     key: [u8; 16],
-    alone: Option<ExclusiveOwner>,
+    owner: Option<ExclusiveOwner>,
     context: &DeliveryContext,
 ) -> Options {
     let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     // One thread is enough for a single task.
-    let threads = if alone.is_some() { 1 } else { cpus.min(4) };
+    let threads = if owner.is_some() { 1 } else { cpus.min(4) };
     let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
     let supervisor = context.supervisor.clone();
-    let name = waiters(alone);
+    let name = waiters(owner);
     let save_waiters = move |waiters: &[u64]| {
-        let note: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
-        let kept = supervisor.keep(&name, &note, &[]);
-        kept.inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding")).is_ok()
+        let payload: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
+        let result = supervisor.keep(&name, &payload, &[]);
+        result.inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding")).is_ok()
     };
-    Options { key, threads, opens: context.opens.hook(Box::new(save_waiters)), alone }
+    Options { key, threads, opens: context.opens.hook(Box::new(save_waiters)), alone: owner }
 }
 
 /// Saves the file system's descriptors with the supervisor. The abort handle must come last,
@@ -262,21 +262,21 @@ fn save_to_supervisor(
     system: &FileSystem,
     key: &[u8; 16],
 ) -> io::Result<()> {
-    let note = [&key[..], &system.offered().to_le_bytes()].concat();
-    let files =
+    let payload = [&key[..], &system.offered().to_le_bytes()].concat();
+    let fds =
         [Some(system.device()), Some(system.root()), system.namespace(), system.abort_handle()];
-    let files: Vec<_> = files.into_iter().flatten().collect();
-    supervisor.keep(FILES, &note, &files)
+    let fds: Vec<_> = fds.into_iter().flatten().collect();
+    supervisor.keep(FILES, &payload, &fds)
 }
 
 impl DedicatedFileSystem {
     pub(super) fn resumed(
         system: FileSystem,
-        alone: ExclusiveOwner,
+        owner: ExclusiveOwner,
         key: [u8; 16],
         context: &DeliveryContext,
     ) -> Self {
-        Self { system: Some(system), alone, key, _counted: CountGuard::increment(&context.alone) }
+        Self { system: Some(system), alone: owner, key, _counted: CountGuard::increment(&context.alone) }
     }
 
     pub(super) fn system(&self) -> &FileSystem {
@@ -295,9 +295,9 @@ impl DeliveredDirectory {
         self.is_ours = true;
     }
 
-    fn read_by(&self, reader: TaskIdentity) {
+    fn read_by(&self, identity: TaskIdentity) {
         if let Some((_, id)) = self.system() {
-            self.context.opens.register(id, reader.task, reader.service);
+            self.context.opens.register(id, identity.task, identity.service);
         }
     }
 
@@ -343,9 +343,9 @@ impl DeliveredDirectory {
     }
 
     /// Allows only the task's processes to open the files.
-    pub(super) fn admit(&self, inside: &AccessScope) -> io::Result<()> {
+    pub(super) fn admit(&self, scope: &AccessScope) -> io::Result<()> {
         let Some((system, id)) = self.system() else { return Ok(()) };
-        system.admit(id, inside.clone()).map_err(io::Error::other)
+        system.admit(id, scope.clone()).map_err(io::Error::other)
     }
 
     pub(super) fn old_bytes(&self) -> usize {
@@ -368,7 +368,7 @@ impl DeliveredDirectory {
     /// Replaces all files atomically. A task sees either all the new files or all the old ones.
     pub(super) fn replace(&self, files: Vec<File>) -> Result<(), ReplaceError> {
         match &self.backend {
-            FileBackend::Memory(kept) => Ok(kept.replace(&files)?),
+            FileBackend::Memory(ram_files) => Ok(ram_files.replace(&files)?),
             FileBackend::Shared(system, id) => Ok(system.replace(*id, files)?),
             FileBackend::Dedicated(dedicated) => {
                 Ok(dedicated.system().replace(dedicated.alone.id, files)?)

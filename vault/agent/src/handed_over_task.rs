@@ -59,11 +59,11 @@ pub(super) enum SavedBackend {
 }
 
 impl SavedBackend {
-    pub(super) fn of(delivered: &DeliveredDirectory) -> Self {
-        match &delivered.backend {
+    pub(super) fn of(directory: &DeliveredDirectory) -> Self {
+        match &directory.backend {
             FileBackend::Shared(_, id) => Self::Shared(*id),
-            FileBackend::Dedicated(own) => {
-                Self::Dedicated { alone: own.alone, key: own.key, offered: own.system().offered() }
+            FileBackend::Dedicated(dedicated) => {
+                Self::Dedicated { alone: dedicated.alone, key: dedicated.key, offered: dedicated.system().offered() }
             }
             FileBackend::Memory(_) => Self::Memory,
         }
@@ -99,12 +99,12 @@ impl SavedBackend {
     }
 
     fn of_message(message: wire::TaskFiles) -> Result<Self, DecodeError> {
-        let tree = |number: u64| SubtreeId::from_random(number.to_le_bytes());
+        let to_subtree = |number: u64| SubtreeId::from_random(number.to_le_bytes());
         Ok(match message.kind.ok_or(DecodeError)? {
-            FilesKind::Shared(id) => Self::Shared(tree(id)),
+            FilesKind::Shared(id) => Self::Shared(to_subtree(id)),
             FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
                 let key = key.try_into().map_err(|_| DecodeError)?;
-                Self::Dedicated { alone: ExclusiveOwner { id: tree(id), uid, gid }, key, offered }
+                Self::Dedicated { alone: ExclusiveOwner { id: to_subtree(id), uid, gid }, key, offered }
             }
             FilesKind::Memory(_) => Self::Memory,
         })
@@ -143,14 +143,14 @@ impl SavedTaskRecord {
     fn encode(&self) -> Vec<u8> {
         let TaskVersions { seen, files, is_healthy, unhealthy, values, certificates } =
             &self.versions;
-        let value = |(key, value): (&ValueKey, &Value)| wire::TaskValue {
+        let encode_value = |(key, encode_value): (&ValueKey, &Value)| wire::TaskValue {
             class: u32::from(!key.class.is_secret()),
             object: key.object.to_string(),
             version: key.version,
             field: key.field.map(|field| field.0),
-            created_at: value.created_at.nanos(),
-            is_template: value.is_template,
-            bytes: u64::try_from(value.content.expose().len()).unwrap_or(u64::MAX),
+            created_at: encode_value.created_at.nanos(),
+            is_template: encode_value.is_template,
+            bytes: u64::try_from(encode_value.content.expose().len()).unwrap_or(u64::MAX),
         };
         let message = message::encode(&wire::TaskRecord {
             spec: Some(task_to(&self.spec)),
@@ -167,13 +167,13 @@ impl SavedTaskRecord {
             wanted: files.iter().map(|file| file.shown.unwrap_or(0)).collect(),
             // Either every file has a previous version or none does.
             former: files.iter().map_while(|file| file.former).collect(),
-            values: values.iter().map(value).collect(),
+            values: values.iter().map(encode_value).collect(),
             certificates: certificates.iter().map(certificate_to).collect(),
         });
         let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
         let values = values.values().map(|value| value.content.expose());
         let sets =
-            certificates.iter().flat_map(|held| [&held.current].into_iter().chain(&held.former));
+            certificates.iter().flat_map(|certificate| [&certificate.current].into_iter().chain(&certificate.former));
         let keys = sets.map(|set| set.key.expose());
         [&length[..], &message].into_iter().chain(values).chain(keys).collect::<Vec<_>>().concat()
     }
@@ -186,24 +186,24 @@ impl SavedTaskRecord {
         let mut values = BTreeMap::new();
         for value in message.values {
             let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
-            let (bytes, others) = rest.split_at_checked(length).ok_or(DecodeError)?;
+            let (bytes, tail) = rest.split_at_checked(length).ok_or(DecodeError)?;
             let (key, value) = value_of(&value, bytes)?;
             values.insert(key, value);
-            rest = others;
+            rest = tail;
         }
         let spec = task_from(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
-        let version = |all: &[u32], at: usize| all.get(at).copied().filter(|number| *number > 0);
-        let file = |(at, grant): (usize, &Grant)| {
-            let shown = version(&message.wanted, at);
-            let former = version(&message.former, at);
-            FileVersions { grant: grant.clone(), wanted: shown, shown, former }
+        let version_at = |numbers: &[u32], index: usize| numbers.get(index).copied().filter(|number| *number > 0);
+        let file_versions = |(index, grant): (usize, &Grant)| {
+            let current = version_at(&message.wanted, index);
+            let previous = version_at(&message.former, index);
+            FileVersions { grant: grant.clone(), wanted: current, shown: current, former: previous }
         };
         let certificates =
-            message.certificates.into_iter().map(|one| certificate_from(one, &mut rest));
+            message.certificates.into_iter().map(|certificate| certificate_from(certificate, &mut rest));
         let versions = TaskVersions {
             seen: message.seen,
             certificates: certificates.collect::<io::Result<_>>()?,
-            files: spec.grants.iter().enumerate().map(file).collect(),
+            files: spec.grants.iter().enumerate().map(file_versions).collect(),
             is_healthy: message.is_healthy,
             unhealthy: message.unhealthy,
             values,
@@ -235,17 +235,17 @@ impl SavedTaskRecord {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 coffer_fusefs::ram::anonymous_file(&bytes)
             }
-            made => made,
+            result => result,
         }?;
         let TaskDescriptors { socket, stdout, stderr, namespace } = task_fds;
-        let mut all = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
-        all.extend(files.secrets.descriptors());
-        all.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
-        supervisor.keep(&key(id), &[], &all)
+        let mut fds = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
+        fds.extend(files.secrets.descriptors());
+        fds.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
+        supervisor.keep(&key(id), &[], &fds)
     }
 }
 
-fn certificate_to(held: &HeldCertificate) -> wire::HeldCertificate {
+fn certificate_to(certificate: &HeldCertificate) -> wire::HeldCertificate {
     let set = |set: &CertificateSet| wire::CertificateSet {
         chain: set.chain().to_owned(),
         roots: set.roots().to_owned(),
@@ -253,16 +253,16 @@ fn certificate_to(held: &HeldCertificate) -> wire::HeldCertificate {
         key_bytes: u64::try_from(set.key.len()).unwrap_or(u64::MAX),
     };
     wire::HeldCertificate {
-        current: Some(set(&held.current)),
-        former: held.former.as_deref().map(set),
-        revision: held.revision,
-        loaded_revision: held.loaded_revision,
-        is_loaded: held.is_loaded,
+        current: Some(set(&certificate.current)),
+        former: certificate.former.as_deref().map(set),
+        revision: certificate.revision,
+        loaded_revision: certificate.loaded_revision,
+        is_loaded: certificate.is_loaded,
     }
 }
 
 /// Decodes a certificate, taking its keys from the front of `keys`.
-fn certificate_from(held: wire::HeldCertificate, keys: &mut &[u8]) -> io::Result<HeldCertificate> {
+fn certificate_from(certificate: wire::HeldCertificate, keys: &mut &[u8]) -> io::Result<HeldCertificate> {
     let mut set = |set: wire::CertificateSet| {
         let length = usize::try_from(set.key_bytes).map_err(|_| DecodeError)?;
         let key = keys.split_off(..length).ok_or(DecodeError)?;
@@ -271,11 +271,11 @@ fn certificate_from(held: wire::HeldCertificate, keys: &mut &[u8]) -> io::Result
         set.map(Arc::new).map_err(io::Error::other)
     };
     Ok(HeldCertificate {
-        current: set(held.current.ok_or(DecodeError)?)?,
-        former: held.former.map(set).transpose()?,
-        revision: held.revision,
-        loaded_revision: held.loaded_revision,
-        is_loaded: held.is_loaded,
+        current: set(certificate.current.ok_or(DecodeError)?)?,
+        former: certificate.former.map(set).transpose()?,
+        revision: certificate.revision,
+        loaded_revision: certificate.loaded_revision,
+        is_loaded: certificate.is_loaded,
     })
 }
 
@@ -303,7 +303,7 @@ fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Valu
     let version = value.version;
     let is_template = value.is_template;
     let created_at = Timestamp::from_nanos(value.created_at);
-    let content = Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes));
+    let content = Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes));
     let content = Arc::new(content.map_err(io::Error::other)?);
     let key = ValueKey { class, object, version, field: value.field.map(FieldDigest) };
     Ok((key, Value { created_at, is_template, content }))
@@ -320,21 +320,21 @@ pub(super) fn forget(supervisor: &SupervisorClient, id: TaskId) {
 
 impl SavedTask {
     /// Parses an entry that a previous daemon saved. Returns `None` if it is not a task.
-    pub(super) fn read(kept: SavedDescriptors) -> io::Result<Option<Self>> {
-        let Some(id) = kept.key.strip_prefix(KEY) else { return Ok(None) };
+    pub(super) fn read(saved: SavedDescriptors) -> io::Result<Option<Self>> {
+        let Some(id) = saved.key.strip_prefix(KEY) else { return Ok(None) };
         let id = TaskId::parse(id).map_err(io::Error::other)?;
-        let mut files = kept.files;
-        if files.len() < TASK_FD_COUNT {
+        let mut fds = saved.files;
+        if fds.len() < TASK_FD_COUNT {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let mut own = files.split_off(TASK_FD_COUNT);
-        let files: Result<[OwnedFd; TASK_FD_COUNT], _> = files.try_into();
+        let mut secrets = fds.split_off(TASK_FD_COUNT);
+        let fds: Result<[OwnedFd; TASK_FD_COUNT], _> = fds.try_into();
         let [record, socket, stdout, stderr, namespace] =
-            files.map_err(|_| io::ErrorKind::InvalidData)?;
+            fds.map_err(|_| io::ErrorKind::InvalidData)?;
         let record = memfd_secret::read(record.as_fd(), SavedTaskRecord::decode)??;
-        let configs = own.split_off(record.secrets.descriptors().min(own.len()));
+        let configs = secrets.split_off(record.secrets.descriptors().min(secrets.len()));
         let task_fds = TaskDescriptors { socket, stdout, stderr, namespace };
-        Ok(Some(Self { id, record, task_fds, descriptors: [own, configs] }))
+        Ok(Some(Self { id, record, task_fds, descriptors: [secrets, configs] }))
     }
 
     /// Stops the task. Its helper kills it once the last descriptor is closed.
@@ -345,32 +345,32 @@ impl SavedTask {
 
     /// Rebuilds the task's files, and identifies the namespace that may open them.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
-        let SavedTaskRecord { spec, uid, versions, facts, here, .. } = &self.record;
+        let SavedTaskRecord { spec, uid, versions, facts, here: node, .. } = &self.record;
         let facts = facts.clone();
-        let here = here.clone();
+        let node = node.clone();
         let recipient =
-            Recipient { task: self.id, spec: Arc::clone(spec), facts, here, platform: None };
-        let files = |version: fn(&FileVersions) -> Option<u32>,
-                     set: fn(&HeldCertificate) -> &CertificateSet| {
-            let filler = recipient.filler(WorkBudget::default());
+            Recipient { task: self.id, spec: Arc::clone(spec), facts, here: node, platform: None };
+        let files = |select_version: fn(&FileVersions) -> Option<u32>,
+                     select_set: fn(&HeldCertificate) -> &CertificateSet| {
+            let renderer = recipient.filler(WorkBudget::default());
             let owner = task_files::owner(spec, *uid);
             let facts = recipient.facts.as_deref();
-            let mut files = task_files::files(&filler, owner, versions, version)?;
-            let sets = versions.certificates.iter().map(set);
+            let mut files = task_files::files(&renderer, owner, versions, select_version)?;
+            let sets = versions.certificates.iter().map(select_set);
             files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);
             Ok::<_, RunError>(files)
         };
-        let now = files(|file| file.shown, |held| &held.current)
+        let current = files(|file| file.shown, |certificate| &certificate.current)
             .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
         // The previous revision is optional. The current files work without it, and most tasks
         // never had one.
         let has_changed = versions.files.iter().any(|file| file.former != file.shown)
-            || versions.certificates.iter().any(|held| held.former.is_some());
-        let former = has_changed
+            || versions.certificates.iter().any(|certificate| certificate.former.is_some());
+        let previous = has_changed
             .then(|| files(|file| file.former, HeldCertificate::previous))
             .and_then(Result::ok);
         let namespace = File::from(self.task_fds.namespace.try_clone()?);
-        Ok(VisibleFiles { now, former, namespace: PidNamespace::of_file(namespace)? })
+        Ok(VisibleFiles { now: current, former: previous, namespace: PidNamespace::of_file(namespace)? })
     }
 }
 
@@ -390,19 +390,19 @@ mod tests {
     // Covers case 31 in docs/attacks.md.
     #[test]
     fn record_round_trips_and_truncation_is_rejected() {
-        let content = Arc::new(Guarded::filled(3, |room| room.copy_from_slice(b"abc")).unwrap());
+        let content = Arc::new(Guarded::filled(3, |buffer| buffer.copy_from_slice(b"abc")).unwrap());
         let object = ObjectId::from_entropy([1; 17]);
         let key =
             ValueKey { class: Class::Config, object, version: 2, field: Some(FieldDigest(7)) };
         let value = Value { created_at: Timestamp::from_nanos(5), is_template: true, content };
         let grant = Grant::for_registry(object.as_str(), "a").unwrap();
         let file = FileVersions { grant, wanted: Some(2), shown: Some(2), former: Some(1) };
-        let none = FileVersions { wanted: None, shown: None, former: None, ..file.clone() };
-        let grants = vec![file.grant.clone(), none.grant.clone()];
+        let absent = FileVersions { wanted: None, shown: None, former: None, ..file.clone() };
+        let grants = vec![file.grant.clone(), absent.grant.clone()];
         let spec = TaskSpec { command: vec!["true".to_owned()], grants, ..TaskSpec::default() };
         let versions = TaskVersions {
             seen: 9,
-            files: vec![file, none],
+            files: vec![file, absent],
             is_healthy: true,
             unhealthy: Some("why".to_owned()),
             values: BTreeMap::from([(key, value)]),
@@ -428,13 +428,13 @@ mod tests {
             configs: Some(SavedBackend::Shared(id)),
         };
         let bytes = record.encode();
-        let again = SavedTaskRecord::decode(&bytes).unwrap();
-        assert_eq!(again.encode(), bytes);
-        assert_eq!((&again.facts, again.secrets), (&record.facts, record.secrets));
-        let TaskVersions { files, values, .. } = &again.versions;
+        let decoded = SavedTaskRecord::decode(&bytes).unwrap();
+        assert_eq!(decoded.encode(), bytes);
+        assert_eq!((&decoded.facts, decoded.secrets), (&record.facts, record.secrets));
+        let TaskVersions { files, values, .. } = &decoded.versions;
         let versions = files.iter().map(|file| (file.shown, file.former)).collect::<Vec<_>>();
-        assert_eq!((versions, again.init_pid), (vec![(Some(2), Some(1)), (None, None)], 7));
-        assert_eq!((values[&key].content.expose(), &again.here), (&b"abc"[..], &record.here));
+        assert_eq!((versions, decoded.init_pid), (vec![(Some(2), Some(1)), (None, None)], 7));
+        assert_eq!((values[&key].content.expose(), &decoded.here), (&b"abc"[..], &record.here));
         for length in 0..bytes.len() {
             assert!(SavedTaskRecord::decode(&bytes[..length]).is_err(), "{length}");
         }

@@ -20,19 +20,19 @@ pub struct AgentHandle {
 }
 
 impl AgentHandle {
-    /// Starts the agent, which takes over the `held` tasks of the previous daemon.
+    /// Starts the agent, which takes over the `inherited` tasks of the previous daemon.
     pub fn start(
         runtime: &SideRuntime,
         role: RoleHandle,
         setup: AgentSetup,
-        held: Vec<HandedOverTask>,
+        inherited: Vec<HandedOverTask>,
     ) -> Self {
         let node_id = role.node_id();
         let (role, roles) = watch::channel(Some(role));
         let (stop, stopped) = watch::channel(false);
         let certificates = Arc::new(CertificateClient::new(roles.clone()));
-        let serving = super::serve(node_id, roles, Arc::clone(&certificates), setup, held, stopped);
-        Self { role, stop, task: runtime.spawn(serving), certificates }
+        let agent = super::serve(node_id, roles, Arc::clone(&certificates), setup, inherited, stopped);
+        Self { role, stop, task: runtime.spawn(agent), certificates }
     }
 
     /// Returns the services and volumes that hold an expired certificate on this node.

@@ -22,19 +22,19 @@ pub(super) enum HealthState {
 /// Parses an image's health check as reported by the engine. Unset fields get Docker's defaults.
 pub(super) fn of_image(check: &Value) -> Option<Health> {
     let test = Some(coffer_runner::test_of(check)).filter(|test| !test.is_empty())?;
-    let usual = Health::of(test);
-    let time = |name: &str, usual: u64| {
+    let defaults = Health::of(test);
+    let duration_ns = |name: &str, default: u64| {
         let value = check[name].as_u64().filter(|value| *value > 0);
-        value.map_or(usual, |value| value.max(HEALTH_TIME_NS_MIN))
+        value.map_or(default, |value| value.max(HEALTH_TIME_NS_MIN))
     };
     let retries = check["Retries"].as_u64().and_then(|value| u32::try_from(value).ok());
     Some(Health {
-        interval_ns: time("Interval", usual.interval_ns),
-        timeout_ns: time("Timeout", usual.timeout_ns),
-        retries: retries.filter(|value| *value > 0).unwrap_or(usual.retries),
+        interval_ns: duration_ns("Interval", defaults.interval_ns),
+        timeout_ns: duration_ns("Timeout", defaults.timeout_ns),
+        retries: retries.filter(|value| *value > 0).unwrap_or(defaults.retries),
         start_period_ns: check["StartPeriod"].as_u64().unwrap_or(0),
-        start_interval_ns: time("StartInterval", usual.start_interval_ns),
-        test: usual.test,
+        start_interval_ns: duration_ns("StartInterval", defaults.start_interval_ns),
+        test: defaults.test,
     })
 }
 
@@ -47,12 +47,12 @@ pub(super) fn watch(
     was_healthy: bool,
 ) -> watch::Receiver<HealthState> {
     let is_healthy = was_healthy || health.is_none();
-    let first = if is_healthy { HealthState::Healthy } else { HealthState::Starting };
-    let (condition, watched) = watch::channel(first);
+    let initial = if is_healthy { HealthState::Healthy } else { HealthState::Starting };
+    let (sender, receiver) = watch::channel(initial);
     if let Some(health) = health {
-        tokio::spawn(run_checks(health, prober, engine, was_healthy, condition));
+        tokio::spawn(run_checks(health, prober, engine, was_healthy, sender));
     }
-    watched
+    receiver
 }
 
 /// Runs checks until the task exits, the receiver is dropped, or the task is found unhealthy.
@@ -61,38 +61,38 @@ async fn run_checks(
     mut prober: Prober,
     engine: Option<Engine>,
     was_healthy: bool,
-    condition: watch::Sender<HealthState>,
+    sender: watch::Sender<HealthState>,
 ) {
     let start = Instant::now();
-    let since = || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    let elapsed_ns = || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let mut checks = if was_healthy { Checks::healthy() } else { Checks::default() };
     loop {
-        let pause = Duration::from_nanos(checks.pause_ns(&health, since()));
+        let pause = Duration::from_nanos(checks.pause_ns(&health, elapsed_ns()));
         tokio::select! {
             () = sleep(pause) => {}
-            () = condition.closed() => return,
+            () = sender.closed() => return,
         }
         let timeout = Duration::from_nanos(health.timeout_ns);
-        let Ok(probed) = prober.probe(timeout).await else { return };
-        if probed != ProbeOutcome::Exited(0)
+        let Ok(outcome) = prober.probe(timeout).await else { return };
+        if outcome != ProbeOutcome::Exited(0)
             && let Some(engine) = &engine
             && engine.ping().await.is_err()
         {
             // The engine is unreachable, so the failure says nothing about the container.
             continue;
         }
-        match checks.take(&health, probed == ProbeOutcome::Exited(0), since()) {
+        match checks.take(&health, outcome == ProbeOutcome::Exited(0), elapsed_ns()) {
             Verdict::Unsure => {}
             Verdict::Healthy => {
-                condition.send_if_modified(|now| {
-                    let is_news = *now != HealthState::Healthy;
-                    *now = HealthState::Healthy;
-                    is_news
+                sender.send_if_modified(|state| {
+                    let has_changed = *state != HealthState::Healthy;
+                    *state = HealthState::Healthy;
+                    has_changed
                 });
             }
             Verdict::Unhealthy => {
-                let why = format!("task: unhealthy: {} {}", failures(health.retries), last(probed));
-                condition.send_replace(HealthState::Unhealthy(why));
+                let reason = format!("task: unhealthy: {} {}", failures(health.retries), last(outcome));
+                sender.send_replace(HealthState::Unhealthy(reason));
                 return;
             }
         }
@@ -108,8 +108,8 @@ fn failures(retries: u32) -> String {
 }
 
 /// Describes how a command ended.
-pub(super) fn last(probed: ProbeOutcome) -> String {
-    match probed {
+pub(super) fn last(outcome: ProbeOutcome) -> String {
+    match outcome {
         ProbeOutcome::Exited(code) => format!("exited with code {code}"),
         ProbeOutcome::Signalled(signal) => format!("was killed by signal {signal}"),
         ProbeOutcome::Late => "timed out".to_owned(),

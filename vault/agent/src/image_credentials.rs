@@ -21,9 +21,9 @@ pub struct NoCredentials;
 pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> {
     let text = std::str::from_utf8(secret).map_err(|_| NoCredentials)?.trim();
     let credentials = match serde_json::from_str::<Value>(text) {
-        Ok(Value::Object(mut all)) => match all.remove("auths") {
-            Some(known) => of_login(image, &known)?,
-            None if is_for(image, all.get("serveraddress")) => Value::Object(all),
+        Ok(Value::Object(mut fields)) => match fields.remove("auths") {
+            Some(auths) => of_login(image, &auths)?,
+            None if is_for(image, fields.get("serveraddress")) => Value::Object(fields),
             None => return Ok(String::new()),
         },
         _ => pair(text)?,
@@ -42,12 +42,12 @@ fn names(image: &ImageRef) -> Vec<&str> {
 /// Returns whether credentials apply to the image's registry. Credentials without an address always
 /// do.
 fn is_for(image: &ImageRef, address: Option<&Value>) -> bool {
-    let host = |address: &str| {
+    let host_of = |address: &str| {
         let (_, rest) = address.split_once("://").unwrap_or(("", address));
         rest.split('/').next().unwrap_or_default().to_lowercase()
     };
-    let address = host(address.and_then(Value::as_str).unwrap_or_default());
-    address.is_empty() || names(image).into_iter().any(|name| host(name) == address)
+    let address = host_of(address.and_then(Value::as_str).unwrap_or_default());
+    address.is_empty() || names(image).into_iter().any(|name| host_of(name) == address)
 }
 
 fn pair(text: &str) -> Result<Value, NoCredentials> {
@@ -55,8 +55,8 @@ fn pair(text: &str) -> Result<Value, NoCredentials> {
     Ok(json!({"username": user, "password": password}))
 }
 
-fn of_login(image: &ImageRef, known: &Value) -> Result<Value, NoCredentials> {
-    let login = names(image).into_iter().find_map(|name| known.get(name)).ok_or(NoCredentials)?;
+fn of_login(image: &ImageRef, auths: &Value) -> Result<Value, NoCredentials> {
+    let login = names(image).into_iter().find_map(|name| auths.get(name)).ok_or(NoCredentials)?;
     let encoded = login["auth"].as_str().ok_or(NoCredentials)?;
     let decoded = STANDARD.decode(encoded).map_err(|_| NoCredentials)?;
     let mut credentials = pair(std::str::from_utf8(&decoded).map_err(|_| NoCredentials)?)?;
@@ -92,16 +92,16 @@ mod tests {
         ] {
             assert_eq!(decoded_header(image, secret), Ok(expected.clone()), "{image}");
         }
-        let of = |address: &str| json!({"username": "u", "serveraddress": address}).to_string();
-        for (image, address, is_shown) in [
+        let credentials_for = |address: &str| json!({"username": "u", "serveraddress": address}).to_string();
+        for (image, address, is_sent) in [
             ("nginx", "https://index.docker.io/v1/", true),
             ("ghcr.io/a/b", "https://ghcr.io", true),
             ("other.example/a/b", "ghcr.io", false),
             ("nginx", "ghcr.io", false),
         ] {
             let image = ImageRef::parse(image).unwrap();
-            let header = header(&image, of(address).as_bytes()).unwrap();
-            assert_eq!(!header.is_empty(), is_shown, "{image} {address}");
+            let header = header(&image, credentials_for(address).as_bytes()).unwrap();
+            assert_eq!(!header.is_empty(), is_sent, "{image} {address}");
         }
         for (image, secret) in [("nginx", "password"), ("nginx", &login("ghcr.io")), ("a", "")] {
             assert_eq!(decoded_header(image, secret), Err(NoCredentials), "{image}");

@@ -114,11 +114,11 @@ async fn serve(
     mut roles: RoleReceiver,
     certificates: Arc<CertificateClient>,
     setup: AgentSetup,
-    held: Vec<HandedOverTask>,
+    inherited: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let here = TemplateNode { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
-    let mut readers = Box::pin(volumes::watch(
+    let node = TemplateNode { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
+    let mut volume_watcher = Box::pin(volumes::watch(
         setup.volumes.clone(),
         roles.clone(),
         setup.delivery.is_in_memory(),
@@ -127,9 +127,9 @@ async fn serve(
         containers::clear_staging_dirs(&setup.run_dir);
         Containers::start(
             engine,
-            here.node_id.clone(),
+            node.node_id.clone(),
             setup.network_pool,
-            held.iter().map(|task| task.id),
+            inherited.iter().map(|task| task.id),
         )
     });
     let mut certificate_reports = Box::pin(certificates.forward_reports());
@@ -137,7 +137,7 @@ async fn serve(
         certificates: Arc::clone(&certificates),
         works: watch::Sender::new(Arc::default()),
         reports: Reports::start(roles.clone()),
-        here,
+        here: node,
         containers,
         setup: Arc::new(setup),
         running: BTreeMap::new(),
@@ -146,7 +146,7 @@ async fn serve(
         held: BTreeMap::new(),
         is_known: false,
     };
-    for task in held {
+    for task in inherited {
         // Reserve the task's user ID before it can be assigned to a new task.
         let user_lease = agent.users.reserve(task.record.uid);
         agent.held.insert(task.id, (task, user_lease));
@@ -156,7 +156,7 @@ async fn serve(
         let role = roles.borrow_and_update().clone();
         tokio::select! {
             () = agent.follow_role(role, is_first) => {}
-            () = &mut readers => {}
+            () = &mut volume_watcher => {}
             () = &mut certificate_reports => {}
             changed = roles.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
@@ -182,17 +182,17 @@ impl Agent {
             self.is_known = true;
         }
         let mut works = role.works();
-        let mut known = Box::pin(role.known());
+        let mut confirmation = Box::pin(role.known());
         loop {
             let work = Arc::clone(&works.borrow_and_update());
             self.works.send_replace(Arc::clone(&work));
             self.follow(&role, &work);
             let volumes_due = self.keep_volumes(&work);
             drop(work);
-            let at = volumes_due.unwrap_or_else(Instant::now);
+            let deadline = volumes_due.unwrap_or_else(Instant::now);
             tokio::select! {
-                () = sleep_until(at), if volumes_due.is_some() => {}
-                () = &mut known, if !self.is_known => self.is_known = true,
+                () = sleep_until(deadline), if volumes_due.is_some() => {}
+                () = &mut confirmation, if !self.is_known => self.is_known = true,
                 Ok(()) = works.changed() => {}
                 // The manager has stopped; the daemon decides what becomes of the tasks.
                 else => return std::future::pending().await,
@@ -210,9 +210,9 @@ impl Agent {
         }
         if self.is_known {
             // Stop inherited tasks that the cluster no longer knows.
-            let gone = self.held.extract_if(.., |id, _| !role.has(*id));
-            for (_, held) in gone.collect::<Vec<_>>() {
-                self.adopt(held, Order::Revoke);
+            let removed = self.held.extract_if(.., |id, _| !role.has(*id));
+            for (_, inherited) in removed.collect::<Vec<_>>() {
+                self.adopt(inherited, Order::Revoke);
             }
         }
         for (id, order) in &self.running {
@@ -227,8 +227,8 @@ impl Agent {
     fn keep_volumes(&self, work: &Work) -> Option<Instant> {
         // Do not remove anything until the cluster has confirmed the assignments.
         let volumes = self.setup.volumes.as_ref().filter(|_| self.is_known)?;
-        let all = work.assignments.values().filter_map(|task| task.facts.as_ref());
-        volumes.assign(all.map(|facts| facts.service_name.clone()).collect());
+        let task_facts = work.assignments.values().filter_map(|task| task.facts.as_ref());
+        volumes.assign(task_facts.map(|facts| facts.service_name.clone()).collect());
         let live = work
             .assignments
             .values()
@@ -245,8 +245,8 @@ impl Agent {
             if task.desired != TaskState::Running {
                 order.send_replace(Order::of(task));
             }
-        } else if let Some(held) = self.held.remove(&id) {
-            self.adopt(held, Order::of(task));
+        } else if let Some(inherited) = self.held.remove(&id) {
+            self.adopt(inherited, Order::of(task));
         } else if let Some((state, error)) = final_state_of_lost_task(task.reached, task.desired) {
             self.reports.ended(id, state, error, None);
         } else if !task.reached.has_ended() {
@@ -256,13 +256,13 @@ impl Agent {
 
     fn start(&mut self, role: &RoleHandle, work: &Arc<Work>, id: TaskId, task: &Assignment) {
         let Some(spec) = &task.spec else {
-            let unknown =
+            let reason =
                 "the service was changed, and this task's specification is no longer available";
-            return self.reports.ended(id, TaskState::Rejected, unknown, None);
+            return self.reports.ended(id, TaskState::Rejected, reason, None);
         };
         if !self.setup.starts_tasks {
-            let why = "this node's cofferd was started with --no-tasks";
-            return self.reports.ended(id, TaskState::Rejected, why, None);
+            let reason = "this node's cofferd was started with --no-tasks";
+            return self.reports.ended(id, TaskState::Rejected, reason, None);
         }
         if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(task.facts.as_ref()) {
             volumes.expect(&facts.service_name, id);
@@ -273,13 +273,13 @@ impl Agent {
     }
 
     /// Adopts a running task from a previous daemon.
-    fn adopt(&mut self, (held, user_lease): (HandedOverTask, run::UserLease), order: Order) {
-        let spec = Arc::clone(&held.record.spec);
-        let facts = held.record.facts.clone();
+    fn adopt(&mut self, (inherited, user_lease): (HandedOverTask, run::UserLease), order: Order) {
+        let spec = Arc::clone(&inherited.record.spec);
+        let facts = inherited.record.facts.clone();
         // Keep the node details that the task's templates were rendered with.
-        let here = held.record.here.clone();
-        let job = run::Job { here, ..self.job(held.id, spec, facts, user_lease) };
-        self.begin(job, TaskOrigin::Held(Box::new(held)), order);
+        let node = inherited.record.here.clone();
+        let job = run::Job { here: node, ..self.job(inherited.id, spec, facts, user_lease) };
+        self.begin(job, TaskOrigin::Held(Box::new(inherited)), order);
     }
 
     fn job(
@@ -294,9 +294,9 @@ impl Agent {
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
         // Leave the node ports empty. They are needed only to confine a new task, and `start` sets
         // them.
-        let here = self.here.clone();
+        let node = self.here.clone();
         let node_ports = Vec::new();
-        let (team, service) = facts.as_ref().map_or(("", ""), |one| (&one.team, &one.service_name));
+        let (team, service) = facts.as_ref().map_or(("", ""), |facts| (&facts.team, &facts.service_name));
         let charge = setup.budget.open(team, service);
         run::Job {
             task,
@@ -307,26 +307,26 @@ impl Agent {
             certificates: Arc::clone(&self.certificates),
             user_lease,
             charge,
-            here,
+            here: node,
             node_ports,
             api_ports: Vec::new(),
             containers,
         }
     }
 
-    fn begin(&mut self, job: run::Job, beginning: TaskOrigin, first: Order) {
-        let (order, orders) = watch::channel(first);
+    fn begin(&mut self, job: run::Job, origin: TaskOrigin, initial_order: Order) {
+        let (order, orders) = watch::channel(initial_order);
         self.running.insert(job.task, order);
         self.started.insert(job.task);
-        tokio::spawn(job.run(beginning, self.works.subscribe(), orders));
+        tokio::spawn(job.run(origin, self.works.subscribe(), orders));
     }
 
     /// Stops all tasks and waits for them to exit. The wait is bounded regardless of their grace
     /// periods.
     async fn end(mut self) {
         // Adopt any remaining inherited tasks first, or they would keep running unmanaged.
-        for (_, held) in std::mem::take(&mut self.held) {
-            self.adopt(held, Order::Stop);
+        for (_, inherited) in std::mem::take(&mut self.held) {
+            self.adopt(inherited, Order::Stop);
         }
         for order in self.running.values() {
             order.send_replace(Order::End);
@@ -363,11 +363,11 @@ mod tests {
     #[test]
     fn task_lost_with_its_daemon_is_not_a_failure() {
         use TaskState::{Assigned, Complete, Running, Shutdown};
-        let lost = "the daemon that ran the task exited";
+        let reason = "the daemon that ran the task exited";
         for (state, desired, expected) in [
             (Assigned, Running, None),
             (Assigned, Shutdown, Some((Shutdown, ""))),
-            (Running, Running, Some((Shutdown, lost))),
+            (Running, Running, Some((Shutdown, reason))),
             (Running, Shutdown, Some((Shutdown, ""))),
             (Complete, Running, None),
         ] {

@@ -74,7 +74,7 @@ impl Broker {
 
     /// Sends a query to a node. Returns `None` if the node is not listening on this manager.
     pub fn subscribe(self: &Arc<Self>, node: NodeId, query: LogQuery) -> Option<LogReceiver> {
-        let (lines, answer) = mpsc::channel(LINES_WAITING_MAX);
+        let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
         let mut inner = self.0.lock();
         let number = inner.number();
         let tasks = query.tasks.clone();
@@ -86,7 +86,7 @@ impl Broker {
             broker: Arc::clone(self),
             node,
             number,
-            lines: answer,
+            lines: receiver,
             is_complete: false,
         })
     }
@@ -95,7 +95,7 @@ impl Broker {
     /// or already has a response.
     pub fn publisher(&self, node: NodeId, number: u64) -> Option<LogPublisher> {
         let mut inner = self.0.lock();
-        inner.pending.get(&number).filter(|asked| asked.node == node)?;
+        inner.pending.get(&number).filter(|query| query.node == node)?;
         let PendingQuery { tasks, lines, .. } = inner.pending.remove(&number)?;
         Some(LogPublisher { tasks, lines })
     }
@@ -122,7 +122,7 @@ impl Drop for LogListener {
         if inner.nodes.get(&self.node).is_some_and(|(number, _)| *number == self.number) {
             inner.nodes.remove(&self.node);
         }
-        inner.pending.retain(|_, asked| asked.listener != self.number);
+        inner.pending.retain(|_, query| query.listener != self.number);
     }
 }
 
@@ -208,36 +208,36 @@ mod tests {
     async fn only_requested_lines_from_the_queried_node_are_accepted() {
         let broker = Arc::new(Broker::default());
         assert!(broker.subscribe(node(1), query(1)).is_none(), "the node is not listening yet");
-        let mut listening = broker.listen(node(1));
-        let mut answer = broker.subscribe(node(1), query(1)).unwrap();
-        let Some(SubscriptionEvent::Open(number, asked)) = listening.next().await else {
+        let mut listener = broker.listen(node(1));
+        let mut receiver = broker.subscribe(node(1), query(1)).unwrap();
+        let Some(SubscriptionEvent::Open(number, received)) = listener.next().await else {
             panic!("expected a query")
         };
-        assert_eq!(asked, query(1));
+        assert_eq!(received, query(1));
         assert!(broker.publisher(node(2), number).is_none());
-        let answering = broker.publisher(node(1), number).unwrap();
+        let publisher = broker.publisher(node(1), number).unwrap();
         assert!(broker.publisher(node(1), number).is_none(), "a query can be answered only once");
-        assert!(answering.line(line(2)).await && answering.line(line(1)).await);
-        answering.end().await;
-        assert_eq!(answer.next().await.unwrap().task, line(1).task);
-        assert!(answer.next().await.is_none() && answer.is_complete());
-        drop(answer);
-        assert_eq!(listening.next().await, Some(SubscriptionEvent::Close(number)));
+        assert!(publisher.line(line(2)).await && publisher.line(line(1)).await);
+        publisher.end().await;
+        assert_eq!(receiver.next().await.unwrap().task, line(1).task);
+        assert!(receiver.next().await.is_none() && receiver.is_complete());
+        drop(receiver);
+        assert_eq!(listener.next().await, Some(SubscriptionEvent::Close(number)));
     }
 
     #[tokio::test]
     async fn pending_query_is_canceled_when_its_listener_drops() {
         let broker = Arc::new(Broker::default());
         let first = broker.listen(node(1));
-        let mut answer = broker.subscribe(node(1), query(1)).unwrap();
-        let again = broker.listen(node(1));
+        let mut receiver = broker.subscribe(node(1), query(1)).unwrap();
+        let second = broker.listen(node(1));
         drop(first);
-        assert!(answer.next().await.is_none() && !answer.is_complete());
+        assert!(receiver.next().await.is_none() && !receiver.is_complete());
         assert!(
             broker.subscribe(node(1), query(1)).is_some(),
             "the new listener should still be registered"
         );
-        drop(again);
+        drop(second);
         assert!(broker.subscribe(node(1), query(1)).is_none());
     }
 }

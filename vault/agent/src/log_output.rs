@@ -28,16 +28,16 @@ pub(crate) async fn serve(
     works: &watch::Receiver<Arc<Work>>,
 ) -> Result<(), Status> {
     let mut client = LogBrokerClient::new(channel);
-    let asked = swarmkit::ListenSubscriptionsRequest {};
-    let mut subscriptions = client.listen_subscriptions(asked).await?.into_inner();
+    let request = swarmkit::ListenSubscriptionsRequest {};
+    let mut subscriptions = client.listen_subscriptions(request).await?.into_inner();
     let mut publishers = JoinSet::new();
     let mut running = BTreeMap::new();
     while let Some(subscription) = subscriptions.message().await? {
         // Reap the publishers that have finished.
         while publishers.try_join_next().is_some() {}
         if subscription.close {
-            let ended = running.remove(&subscription.id);
-            ended.inspect(tokio::task::AbortHandle::abort);
+            let handle = running.remove(&subscription.id);
+            handle.inspect(tokio::task::AbortHandle::abort);
             continue;
         }
         let id = subscription.id.clone();
@@ -60,24 +60,24 @@ async fn publish(
     let swarmkit::LogSubscriptionOptions { follow, tail, since } = options.unwrap_or_default();
     let since = nanos_of(since);
     let range = Range { tail: tail_from(tail), since, follow };
-    let (lines, waiting) = mpsc::channel(LINES_WAITING_MAX);
-    let message = move |lines: Vec<LogLine>| swarmkit::PublishLogsMessage {
+    let (sender, receiver) = mpsc::channel(LINES_WAITING_MAX);
+    let to_message = move |lines: Vec<LogLine>| swarmkit::PublishLogsMessage {
         subscription_id: id.clone(),
         messages: lines.into_iter().map(line_to).collect(),
     };
     // The first message identifies the subscription, even if there are no lines.
-    let first = stream::iter([message(Vec::new())]);
-    let later = ReceiverStream::new(waiting).ready_chunks(LINES_WAITING_MAX).map(message);
-    let publishing = client.publish_logs(first.chain(later));
+    let first = stream::iter([to_message(Vec::new())]);
+    let rest = ReceiverStream::new(receiver).ready_chunks(LINES_WAITING_MAX).map(to_message);
+    let publishing = client.publish_logs(first.chain(rest));
     // Finished tasks produce no more output.
-    let runs = |task: &TaskId| {
+    let is_running = |task: &TaskId| {
         let work = works.borrow();
         work.assignments.get(task).is_some_and(|task| !task.reached.has_ended())
     };
-    let wanted = || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(runs) };
-    let streaming = logs.stream_lines(range, wanted, lines);
-    let (published, ()) = tokio::join!(publishing, streaming);
-    if let Err(status) = published {
+    let selection = || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(is_running) };
+    let streaming = logs.stream_lines(range, selection, sender);
+    let (result, ()) = tokio::join!(publishing, streaming);
+    if let Err(status) = result {
         tracing::debug!(error = status.message(), "cannot publish task logs");
     }
 }

@@ -95,9 +95,9 @@ impl Logs {
         ended.extend(rings.get(&task).map(|ring| (ring.bytes(), task)));
         let mut total: usize = ended.iter().map(|(bytes, _)| bytes).sum();
         while total > bytes_max
-            && let Some((bytes, longest)) = ended.pop_last()
+            && let Some((bytes, largest)) = ended.pop_last()
         {
-            rings.remove(&longest);
+            rings.remove(&largest);
             total -= bytes;
         }
     }
@@ -126,8 +126,8 @@ impl Logs {
         let rings = self.rings.lock();
         let mut lines = rings.get(&task)?.since(positions.start);
         let line = lines.find(|line| line.at_nanos >= since)?;
-        let is_meant = line.position < positions.end;
-        is_meant.then_some(((line.at_nanos, task), line.position..positions.end))
+        let is_in_range = line.position < positions.end;
+        is_in_range.then_some(((line.at_nanos, task), line.position..positions.end))
     }
 
     /// Returns the line at `position`, or the oldest later line if that one was dropped.
@@ -158,15 +158,15 @@ impl Logs {
         let mut ends = BTreeMap::new();
         loop {
             changes.borrow_and_update();
-            let TaskSelection { tasks, has_more: goes_on } = tasks();
-            let mut fresh = BTreeMap::new();
+            let TaskSelection { tasks, has_more } = tasks();
+            let mut pending = BTreeMap::new();
             for task in tasks {
                 let Positions { start, end } = self.last(task, tail);
                 let start = ends.insert(task, end).unwrap_or(start);
-                fresh.extend(self.next(task, start..end, range.since));
+                pending.extend(self.next(task, start..end, range.since));
             }
-            let sent = send_lines(self, fresh, range.since, &lines).await;
-            if sent.is_none() || !goes_on || !range.follow {
+            let sent = send_lines(self, pending, range.since, &lines).await;
+            if sent.is_none() || !has_more || !range.follow {
                 return;
             }
             tokio::select! {
@@ -182,16 +182,16 @@ impl Logs {
 /// the receiver was dropped.
 async fn send_lines(
     logs: &Logs,
-    mut fresh: BTreeMap<(u64, TaskId), Positions>,
+    mut pending: BTreeMap<(u64, TaskId), Positions>,
     since: u64,
     lines: &mpsc::Sender<LogLine>,
 ) -> Option<()> {
-    while let Some(((_, task), positions)) = fresh.pop_first() {
+    while let Some(((_, task), positions)) = pending.pop_first() {
         // Reserve space before copying the line, because the reader may be slow.
-        let room = lines.reserve().await.ok()?;
+        let permit = lines.reserve().await.ok()?;
         let Some((line, position)) = logs.line(task, positions.start) else { continue };
-        room.send(line);
-        fresh.extend(logs.next(task, position.saturating_add(1)..positions.end, since));
+        permit.send(line);
+        pending.extend(logs.next(task, position.saturating_add(1)..positions.end, since));
     }
     Some(())
 }
@@ -208,32 +208,32 @@ mod tests {
         TaskId::from_entropy([n; 17])
     }
 
-    fn write(logs: &Logs, n: u8, at: u64, text: &str) {
+    fn write(logs: &Logs, n: u8, timestamp: u64, text: &str) {
         let mut rings = logs.rings.lock();
         let ring = rings.entry(task(n)).or_insert_with(|| OutputRing::new(LIMITS));
-        ring.push(Stream::Stdout, at, format!("{text}\n").as_bytes());
+        ring.push(Stream::Stdout, timestamp, format!("{text}\n").as_bytes());
     }
 
-    async fn all(mut waiting: mpsc::Receiver<LogLine>) -> Vec<String> {
-        let mut sent = Vec::new();
-        while let Some(line) = waiting.recv().await {
-            sent.push(String::from_utf8(line.bytes.into()).unwrap());
+    async fn all(mut receiver: mpsc::Receiver<LogLine>) -> Vec<String> {
+        let mut lines = Vec::new();
+        while let Some(line) = receiver.recv().await {
+            lines.push(String::from_utf8(line.bytes.into()).unwrap());
         }
-        sent
+        lines
     }
 
     async fn sent(logs: &Logs, tail: Option<u32>, since: u64) -> Vec<String> {
-        let (lines, waiting) = mpsc::channel(100);
-        let wanted = || TaskSelection { tasks: vec![task(1), task(2), task(3)], has_more: false };
-        logs.stream_lines(Range { tail, since, follow: false }, wanted, lines).await;
-        all(waiting).await
+        let (sender, receiver) = mpsc::channel(100);
+        let selection = || TaskSelection { tasks: vec![task(1), task(2), task(3)], has_more: false };
+        logs.stream_lines(Range { tail, since, follow: false }, selection, sender).await;
+        all(receiver).await
     }
 
     #[tokio::test]
     async fn lines_from_several_tasks_are_merged_by_time() {
         let logs = Logs::default();
-        for (n, at, text) in [(1, 1, "a"), (2, 2, "b"), (2, 3, "c"), (1, 4, "d"), (2, 5, "e")] {
-            write(&logs, n, at, text);
+        for (n, timestamp, text) in [(1, 1, "a"), (2, 2, "b"), (2, 3, "c"), (1, 4, "d"), (2, 5, "e")] {
+            write(&logs, n, timestamp, text);
         }
         for (tail, since, expected) in [
             (None, 0, &["a", "b", "c", "d", "e"][..]),
@@ -262,17 +262,17 @@ mod tests {
         let logs = Logs::default();
         write(&logs, 1, 1, "first");
         write(&logs, 1, 2, "second");
-        let (lines, waiting) = mpsc::channel(1);
-        let wanted = || TaskSelection { tasks: vec![task(1)], has_more: false };
+        let (sender, receiver) = mpsc::channel(1);
+        let selection = || TaskSelection { tasks: vec![task(1)], has_more: false };
         let streaming =
-            logs.stream_lines(Range { tail: None, since: 0, follow: false }, wanted, lines);
+            logs.stream_lines(Range { tail: None, since: 0, follow: false }, selection, sender);
         let reading = async {
             tokio::task::yield_now().await;
             // Clearing the ring drops the lines that the reader has not received.
             logs.keep(|_| false);
-            all(waiting).await
+            all(receiver).await
         };
-        let ((), sent) = tokio::join!(streaming, reading);
-        assert_eq!(sent, ["first"]);
+        let ((), lines) = tokio::join!(streaming, reading);
+        assert_eq!(lines, ["first"]);
     }
 }

@@ -39,17 +39,17 @@ pub(super) enum ImageError {
 /// tell.
 pub(super) async fn authorize(
     engine: &Engine,
-    folder: &Path,
+    dir: &Path,
     (repository, tag): &(String, String),
     credential: Option<&Credential>,
 ) -> Result<(), ImageError> {
-    if credential.is_none() && !folder.exists() {
+    if credential.is_none() && !dir.exists() {
         return Ok(());
     }
-    let is_allowed = match engine.image_id(repository, tag).await?.map(|id| folder.join(id)) {
-        Some(secrets) => {
-            !secrets.exists()
-                || credential.is_some_and(|one| secrets.join(one.secret.as_str()).exists())
+    let is_allowed = match engine.image_id(repository, tag).await?.map(|id| dir.join(id)) {
+        Some(image_dir) => {
+            !image_dir.exists()
+                || credential.is_some_and(|credential| image_dir.join(credential.secret.as_str()).exists())
         }
         None => credential.is_none(),
     };
@@ -57,19 +57,19 @@ pub(super) async fn authorize(
         return Ok(());
     }
     let name = format!("{repository}:{tag}");
-    let header = credential.map_or("", |one| &one.header);
+    let header = credential.map_or("", |credential| &credential.header);
     match timeout(IMAGE_PULL_MAX, engine.pull(repository, tag, header)).await {
-        Ok(pulled) => pulled.map_err(|error| ImageError::Pull(name, error))?,
+        Ok(result) => result.map_err(|error| ImageError::Pull(name, error))?,
         Err(_) => return Err(ImageError::Timeout(name)),
     }
     let id = engine.image_id(repository, tag).await?.ok_or(LocalError::Missing("the image"))?;
-    let secrets = folder.join(id);
+    let image_dir = dir.join(id);
     let Some(Credential { secret, .. }) = credential else {
         // The image is public. Another task may already have removed the record.
-        fs::remove_dir_all(secrets).ok();
+        fs::remove_dir_all(image_dir).ok();
         return Ok(());
     };
-    fs::create_dir_all(&secrets)?;
-    File::create(secrets.join(secret.as_str()))?;
-    Ok(File::open(folder)?.sync_all()?)
+    fs::create_dir_all(&image_dir)?;
+    File::create(image_dir.join(secret.as_str()))?;
+    Ok(File::open(dir)?.sync_all()?)
 }

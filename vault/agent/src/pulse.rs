@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Starts a thread that periodically checks whether the file system was aborted. The thread exits
 /// when the `Delivery` is dropped.
 pub fn start(delivery: Weak<Delivery>, supervisor: SupervisorClient) -> io::Result<()> {
-    let look = move || {
+    let monitor = move || {
         loop {
             std::thread::sleep(POLL_INTERVAL);
             let Some(has_ended) = delivery.upgrade().map(|delivery| delivery.has_ended()) else {
@@ -28,5 +28,5 @@ pub fn start(delivery: Weak<Delivery>, supervisor: SupervisorClient) -> io::Resu
             }
         }
     };
-    std::thread::Builder::new().name("pulse".to_owned()).spawn(look).map(drop)
+    std::thread::Builder::new().name("pulse".to_owned()).spawn(monitor).map(drop)
 }

@@ -43,13 +43,13 @@ impl RoleHandle {
 
     /// Returns the ports on which the managers accept connections from other nodes.
     pub(super) fn node_ports(&self) -> Vec<u16> {
-        let port = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
+        let port_of = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
         let ports: BTreeSet<u16> = match self {
             Self::Manager(manager) => manager
                 .consensus()
-                .with_state(|state| state.managers().filter_map(|node| port(&node.addr)).collect()),
+                .with_state(|state| state.managers().filter_map(|node| port_of(&node.addr)).collect()),
             Self::Worker(worker) => {
-                worker.known().managers.iter().filter_map(|one| port(&one.addr)).collect()
+                worker.known().managers.iter().filter_map(|peer| port_of(&peer.addr)).collect()
             }
         };
         ports.into_iter().collect()
@@ -58,7 +58,7 @@ impl RoleHandle {
     /// Returns the cluster's ports for the APIs and DNS, if this node is a manager.
     pub(super) fn api_ports(&self) -> Vec<u16> {
         let Self::Manager(manager) = self else { return Vec::new() };
-        let ports = manager.consensus().with_state(|it| Some(it.cluster()?.settings.api.ports()));
+        let ports = manager.consensus().with_state(|state| Some(state.cluster()?.settings.api.ports()));
         ports.into_iter().flatten().collect()
     }
 
@@ -105,9 +105,9 @@ impl RoleHandle {
         match self {
             Self::Manager(manager) => {
                 let node = manager.node_id();
-                let text = |error: CallError| error.to_string();
-                let news = manager.volume_news(node, report.clone()).await.map_err(text)?;
-                manager.restart_turns(node, news).await.map_err(text)
+                let to_message = |error: CallError| error.to_string();
+                let changes = manager.volume_news(node, report.clone()).await.map_err(to_message)?;
+                manager.restart_turns(node, changes).await.map_err(to_message)
             }
             Self::Worker(worker) => {
                 let mut reporter = worker
@@ -197,19 +197,19 @@ fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
     TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
 }
 
-async fn forward(mut roles: RoleReceiver, mut items: mpsc::UnboundedReceiver<Item>) {
-    let mut waiting = Vec::new();
-    while items.recv_many(&mut waiting, TASK_CHANGES_MAX).await > 0 {
+async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<Item>) {
+    let mut pending = Vec::new();
+    while receiver.recv_many(&mut pending, TASK_CHANGES_MAX).await > 0 {
         let mut reports = Vec::new();
         let mut flushes = Vec::new();
-        for item in waiting.drain(..) {
-            match item {
+        for message in pending.drain(..) {
+            match message {
                 Item::Report(report) => reports.push(report),
                 Item::Flush(done) => flushes.push(done),
             }
         }
         for reports in split_batches(reports) {
-            send_with_retry(&mut roles, reports, || items.is_closed()).await;
+            send_with_retry(&mut roles, reports, || receiver.is_closed()).await;
         }
         for done in flushes {
             done.send(()).ok();
@@ -220,22 +220,22 @@ async fn forward(mut roles: RoleReceiver, mut items: mpsc::UnboundedReceiver<Ite
 /// Splits reports into ordered batches, so that each command stays small no matter how many
 /// versions the tasks hold.
 fn split_batches(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
-    let mut parts: Vec<Vec<TaskReport>> = Vec::new();
-    let mut room = 0_usize;
+    let mut batches: Vec<Vec<TaskReport>> = Vec::new();
+    let mut capacity = 0_usize;
     for report in reports {
-        let held = report.held.as_ref().map_or(0, Vec::len);
-        match (parts.last_mut(), room.checked_sub(held)) {
-            (Some(part), Some(left)) => {
-                part.push(report);
-                room = left;
+        let version_count = report.held.as_ref().map_or(0, Vec::len);
+        match (batches.last_mut(), capacity.checked_sub(version_count)) {
+            (Some(batch), Some(remaining)) => {
+                batch.push(report);
+                capacity = remaining;
             }
             (None, _) | (Some(_), None) => {
-                parts.push(vec![report]);
-                room = HELD_REPORTED_MAX.saturating_sub(held);
+                batches.push(vec![report]);
+                capacity = HELD_REPORTED_MAX.saturating_sub(version_count);
             }
         }
     }
-    parts
+    batches
 }
 
 /// Retries until the reports are accepted or the agent stops, because no other node has this
@@ -243,20 +243,20 @@ fn split_batches(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
 async fn send_with_retry(
     roles: &mut RoleReceiver,
     reports: Vec<TaskReport>,
-    is_over: impl Fn() -> bool,
+    is_stopped: impl Fn() -> bool,
 ) {
     loop {
         let role = roles.borrow_and_update().clone();
-        let sent = async {
+        let attempt = async {
             let role = role.ok_or("this node is changing its role")?;
             role.report(reports.clone()).await
         };
-        let sent = tokio::select! {
-            sent = sent => sent,
+        let result = tokio::select! {
+            result = attempt => result,
             Ok(()) = roles.changed() => continue,
         };
-        let Err(error) = sent else { return };
-        if is_over() {
+        let Err(error) = result else { return };
+        if is_stopped() {
             return;
         }
         tracing::debug!(error, "cannot send task reports; retrying");
@@ -272,25 +272,25 @@ mod tests {
 
     #[test]
     fn report_batches_keep_order_and_limit_version_count() {
-        let full = HELD_REPORTED_MAX;
-        for (held, expected) in [
+        let max = HELD_REPORTED_MAX;
+        for (counts, expected) in [
             (&[][..], &[][..]),
             (&[0, 1, 2], &[3]),
-            (&[full, 1, 2], &[1, 2]),
-            (&[full - 1, 1, 1], &[2, 1]),
-            (&[full + 1, full + 1, 0], &[1, 2]),
+            (&[max, 1, 2], &[1, 2]),
+            (&[max - 1, 1, 1], &[2, 1]),
+            (&[max + 1, max + 1, 0], &[1, 2]),
         ] {
-            let report = |(number, held): (u8, &usize)| {
-                let one = HeldVersion::new(ObjectId::from_entropy([1; 17]), 1);
+            let report = |(number, count): (u8, &usize)| {
+                let version = HeldVersion::new(ObjectId::from_entropy([1; 17]), 1);
                 let task = TaskId::from_entropy([number; 17]);
-                let held = Some(vec![one; *held]);
+                let held = Some(vec![version; *count]);
                 let status = status(TaskState::Running, "", None);
                 TaskReport { task, status, held, seen: 0 }
             };
-            let reports: Vec<_> = (0..).zip(held).map(report).collect();
-            let parts = split_batches(reports.clone());
-            assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{held:?}");
-            assert_eq!(parts.concat(), reports, "{held:?}");
+            let reports: Vec<_> = (0..).zip(counts).map(report).collect();
+            let batches = split_batches(reports.clone());
+            assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{counts:?}");
+            assert_eq!(batches.concat(), reports, "{counts:?}");
         }
     }
 }

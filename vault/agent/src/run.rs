@@ -90,10 +90,10 @@ pub(super) struct UserLease {
 
 impl Users {
     pub(super) fn lend(&self) -> UserLease {
-        let mut taken = self.0.lock();
-        let free = (USERS_FIRST..u32::MAX).find(|uid| !taken.contains(uid));
+        let mut in_use = self.0.lock();
+        let free = (USERS_FIRST..u32::MAX).find(|uid| !in_use.contains(uid));
         let uid = free.expect("a node runs far fewer tasks than there are user IDs");
-        taken.insert(uid);
+        in_use.insert(uid);
         UserLease { users: self.clone(), uid }
     }
 
@@ -156,26 +156,26 @@ impl Job {
     /// open.
     pub(super) async fn run(
         mut self,
-        beginning: TaskOrigin,
+        origin: TaskOrigin,
         works: watch::Receiver<Arc<Work>>,
         mut orders: watch::Receiver<Order>,
     ) {
         let id = self.task;
         let mut versions = TaskVersions::new(&self.spec.grants);
-        let _ours =
+        let _claim =
             self.containers.as_ref().map(|containers| containers.claim(id, self.spec.networks()));
         let mut renewer = Renewer::new(&self, works.clone());
-        let begun = self.begin(beginning, &mut versions, &mut renewer, &works, &mut orders).await;
-        let Some(mut begun) = begun else { return self.leave_volumes() };
-        self.reports.name_container(begun.container.take());
-        self.note_unaudited(&begun.delivered, &versions);
-        if let Some(health) = begun.own_health.take() {
+        let started = self.begin(origin, &mut versions, &mut renewer, &works, &mut orders).await;
+        let Some(mut started) = started else { return self.leave_volumes() };
+        self.reports.name_container(started.container.take());
+        self.note_unaudited(&started.delivered, &versions);
+        if let Some(health) = started.own_health.take() {
             // Store the image's check in the spec, so that the next daemon has it too.
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
             self.spec = Arc::new(spec);
         }
-        let renewals = renewer.start(&self, &versions.certificates, begun.running.prober());
-        self.live(begun, versions, renewals, works, orders).await;
+        let renewals = renewer.start(&self, &versions.certificates, started.running.prober());
+        self.live(started, versions, renewals, works, orders).await;
     }
 
     async fn live(
@@ -200,7 +200,7 @@ impl Job {
             self.stop(&stop, self.spec.stop.grace_ns).await;
         }
         let exit = loop {
-            let keep = |versions: &TaskVersions| {
+            let save = |versions: &TaskVersions| {
                 self.keep(versions, &delivered, init_pid, task_fds.as_ref());
             };
             tokio::select! {
@@ -208,7 +208,7 @@ impl Job {
                 work = self.next_change(&mut works, &versions), if last_order < Order::Revoke => {
                     let signal = tokio::select! {
                         biased;
-                        signal = self.redeliver(work, &delivered, &mut versions, keep) => signal,
+                        signal = self.redeliver(work, &delivered, &mut versions, save) => signal,
                         // Keep handling stop requests while the task's templates are waiting to be
                         // rendered.
                         _ = next_order(&mut orders, last_order) => None,
@@ -220,15 +220,15 @@ impl Job {
                 Some(update) = renewals.updates.recv(), if last_order == Order::Run => tokio::select! {
                     biased;
                     _ = next_order(&mut orders, last_order) => {}
-                    () = self.update_certificates(update, &delivered, &mut versions, keep) => {}
+                    () = self.update_certificates(update, &delivered, &mut versions, save) => {}
                 },
                 () = sleep_until(revoke_at.unwrap_or_else(Instant::now)), if revoke_at.is_some() => {
                     revoke_at = None;
                     self.revoke(&delivered, &mut versions);
-                    keep(&versions);
+                    save(&versions);
                 }
-                now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
-                    if self.set_health(now, &mut versions, keep) && last_order == Order::Run {
+                state = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
+                    if self.set_health(state, &mut versions, save) && last_order == Order::Run {
                         tracing::info!(task = %id, why = versions.unhealthy, "stopping an unhealthy task");
                         renewals.stop();
                         self.stop(&stop, self.spec.stop.grace_ns).await;
@@ -255,21 +255,21 @@ impl Job {
             .await;
     }
 
-    /// Reports how the task exited. `is_kept` is set if the supervisor has a record of it.
+    /// Reports how the task exited. `is_saved` is set if the supervisor has a record of it.
     async fn report_end(
         &self,
         exit: &TaskExit,
         is_stopped: bool,
         unhealthy: Option<String>,
-        is_kept: bool,
+        is_saved: bool,
     ) {
         let id = self.task;
         let (state, error, code) = match (final_status(exit, is_stopped), unhealthy) {
-            ((_, _, code), Some(why)) if !is_stopped => (TaskState::Failed, why, code),
-            (end, _) => end,
+            ((_, _, code), Some(reason)) if !is_stopped => (TaskState::Failed, reason, code),
+            (status, _) => status,
         };
         self.reports.ended(id, state, &error, code);
-        if is_kept {
+        if is_saved {
             // Keep the record until the exit is reported, so that the next daemon knows that the
             // task ran.
             let supervisor = self.setup.supervisor.clone();
@@ -284,48 +284,48 @@ impl Job {
     /// Starts or adopts the task. If that does not succeed, reports the outcome and returns `None`.
     async fn begin(
         &self,
-        beginning: TaskOrigin,
+        origin: TaskOrigin,
         versions: &mut TaskVersions,
         renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
         orders: &mut watch::Receiver<Order>,
     ) -> Option<StartedTask> {
         let id = self.task;
-        let begun = match beginning {
+        let started = match origin {
             TaskOrigin::New(work) => {
-                let Some(begun) =
+                let Some(started) =
                     self.start_unless_stopped(work, versions, renewer, works, orders).await
                 else {
                     self.reports.ended(id, TaskState::Shutdown, "", None);
                     return None;
                 };
-                begun
+                started
             }
             // A task that cannot be adopted stops when its last descriptor is closed.
-            TaskOrigin::Held(held) => self
-                .adopt(*held, versions)
+            TaskOrigin::Held(inherited) => self
+                .adopt(*inherited, versions)
                 .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
         };
-        let failed = match begun {
-            Ok(mut begun) => {
-                let files = match begun.files.take() {
+        let error = match started {
+            Ok(mut started) => {
+                let files = match started.files.take() {
                     Some(files) => Some(files),
                     None => self.resume_files(versions).await,
                 };
                 if let Some(files) = files.filter(|_| *orders.borrow() == Order::Run) {
                     self.publish_to_volumes(files, versions);
                 }
-                return Some(begun);
+                return Some(started);
             }
-            Err(failed) => failed,
+            Err(error) => error,
         };
-        let code = match &failed {
+        let code = match &error {
             RunError::Launch(launch) => Some(launch.exit_code()),
             _ => None,
         };
-        let why = coffer_os::error_chain::chain(&failed);
-        tracing::info!(task = %id, why, "task failed to start");
-        self.reports.ended(id, TaskState::Rejected, &why, code);
+        let reason = coffer_os::error_chain::chain(&error);
+        tracing::info!(task = %id, why = reason, "task failed to start");
+        self.reports.ended(id, TaskState::Rejected, &reason, code);
         None
     }
 
@@ -343,10 +343,10 @@ impl Job {
                 Ok(work) => work,
                 Err(error) => return (None, Err(error)),
             };
-            let start = self.charge.begin_start().await;
-            (start, self.prepare(newest(works, self.task, work), versions).await)
+            let permit = self.charge.begin_start().await;
+            (permit, self.prepare(newest(works, self.task, work), versions).await)
         };
-        let (start, prepared) = tokio::select! {
+        let (permit, prepared) = tokio::select! {
             biased;
             _ = next_order(orders, Order::Run) => return None,
             prepared = preparing => prepared,
@@ -356,10 +356,10 @@ impl Job {
             return Some(starting.await);
         }
         // Release the start permit, because pulling the image may take an hour.
-        drop(start);
+        drop(permit);
         self.reports.prepares(self.task);
         tokio::select! {
-            begun = starting => Some(begun),
+            result = starting => Some(result),
             _ = next_order(orders, Order::Run) => None,
         }
     }
@@ -371,10 +371,10 @@ impl Job {
         works: &mut watch::Receiver<Arc<Work>>,
         versions: &TaskVersions,
     ) -> Arc<Work> {
-        let is_news = |work: &Arc<Work>| {
-            work.assignments.get(&self.task).is_some_and(|one| versions.is_changed_by(one))
+        let has_changed = |work: &Arc<Work>| {
+            work.assignments.get(&self.task).is_some_and(|assignment| versions.is_changed_by(assignment))
         };
-        let Ok(work) = works.wait_for(is_news).await.map(|work| Arc::clone(&work)) else {
+        let Ok(work) = works.wait_for(has_changed).await.map(|work| Arc::clone(&work)) else {
             return std::future::pending().await;
         };
         self.charge.take_turn().await;
@@ -397,14 +397,14 @@ impl Job {
     /// Records a change in the task's health. Returns whether the task has become unhealthy.
     fn set_health(
         &self,
-        now: HealthState,
+        state: HealthState,
         versions: &mut TaskVersions,
-        keep: impl Fn(&TaskVersions),
+        save: impl Fn(&TaskVersions),
     ) -> bool {
-        let why = if let HealthState::Unhealthy(why) = now { Some(why) } else { None };
-        (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
+        let reason = if let HealthState::Unhealthy(reason) = state { Some(reason) } else { None };
+        (versions.is_healthy, versions.unhealthy) = (reason.is_none(), reason);
         // Save the health state first, or the next daemon would misreport why the task exited.
-        keep(versions);
+        save(versions);
         if versions.is_healthy {
             self.report(versions);
         }
@@ -428,10 +428,10 @@ impl Job {
     /// Adopts a running task from a previous daemon.
     fn adopt(
         &self,
-        held: HandedOverTask,
+        inherited: HandedOverTask,
         versions: &mut TaskVersions,
     ) -> Result<StartedTask, RunError> {
-        let HandedOverTask { record, task_fds, files: mut delivered, .. } = held;
+        let HandedOverTask { record, task_fds, files: mut delivered, .. } = inherited;
         delivered.take();
         *versions = record.versions;
         let running = RunningTask::adopt(&task_fds, record.init_pid).map_err(RunError::Admit)?;
@@ -456,8 +456,8 @@ impl Job {
         task_fds: Option<&TaskDescriptors>,
     ) {
         let Some(task_fds) = task_fds else { return };
-        let kinds = [Some(&delivered.secrets), delivered.configs.as_ref()];
-        let is_in_memory = kinds
+        let directories = [Some(&delivered.secrets), delivered.configs.as_ref()];
+        let is_in_memory = directories
             .into_iter()
             .flatten()
             .all(|files| SavedBackend::of(files) == SavedBackend::Memory);
@@ -492,9 +492,9 @@ async fn forget_once_reported(supervisor: SupervisorClient, reports: Reports, id
 }
 
 /// Returns the latest assignments, unless a change of the node's role has emptied them.
-fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, earlier: Arc<Work>) -> Arc<Work> {
+fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, previous: Arc<Work>) -> Arc<Work> {
     let latest = Arc::clone(&works.borrow());
-    if latest.assignments.contains_key(&task) { latest } else { earlier }
+    if latest.assignments.contains_key(&task) { latest } else { previous }
 }
 
 /// Waits for the task's health to change, or for its secrets file system to be aborted. Once the
@@ -544,16 +544,16 @@ fn gather(logs: &Logs, id: TaskId, running: &mut RunningTask) -> impl Future<Out
     }
 }
 
-async fn copy(logs: Logs, id: TaskId, stream: Stream, mut from: impl AsyncRead + Unpin) {
+async fn copy(logs: Logs, id: TaskId, stream: Stream, mut source: impl AsyncRead + Unpin) {
     let mut chunk = vec![0; OUTPUT_CHUNK];
-    while let Ok(length @ 1..) = from.read(&mut chunk).await {
+    while let Ok(length @ 1..) = source.read(&mut chunk).await {
         logs.push(id, stream, &chunk[..length]);
     }
     logs.finish(id, stream);
 }
 
 /// Converts a task's exit into Swarm's state, error message and exit code.
-fn final_status(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
+fn final_status(exit: &TaskExit, is_stopping: bool) -> (TaskState, String, Option<i32>) {
     let (failure, code) = match exit {
         TaskExit::Exited(0) => (None, Some(0)),
         TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),
@@ -571,7 +571,7 @@ fn final_status(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i
         TaskExit::Lost(reason) => (Some(format!("task: lost: {reason}")), None),
     };
     match failure {
-        _ if stopping => (TaskState::Shutdown, String::new(), code),
+        _ if is_stopping => (TaskState::Shutdown, String::new(), code),
         None => (TaskState::Complete, String::new(), code),
         Some(error) => (TaskState::Failed, error, code),
     }
@@ -584,11 +584,11 @@ mod tests {
     #[test]
     fn daemon_shutdown_caps_grace_periods_at_30_seconds() {
         let week = 7 * 86_400;
-        for (order, asked, expected) in
+        for (order, requested, expected) in
             [(Order::Stop, week, week), (Order::End, week, 30), (Order::End, 10, 10)]
         {
-            let stop = Stop { grace_ns: asked * 1_000_000_000, ..Stop::default() };
-            assert_eq!(order.grace_ns(stop), expected * 1_000_000_000, "{order:?} {asked}");
+            let stop = Stop { grace_ns: requested * 1_000_000_000, ..Stop::default() };
+            assert_eq!(order.grace_ns(stop), expected * 1_000_000_000, "{order:?} {requested}");
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct SessionUpdate {
 
 fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
     let machine = &worker.machine;
-    let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+    let to_signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     swarmkit::NodeDescription {
         hostname: worker.hostname.clone(),
         platform: Some(swarmkit::Platform {
@@ -43,8 +43,8 @@ fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
             os: machine.os.clone(),
         }),
         resources: Some(swarmkit::Resources {
-            nano_cpus: signed(machine.nano_cpus),
-            memory_bytes: signed(machine.memory_bytes),
+            nano_cpus: to_signed(machine.nano_cpus),
+            memory_bytes: to_signed(machine.memory_bytes),
         }),
         engine: Some(swarmkit::EngineDescription {
             engine_version: worker.engine_version.clone(),
@@ -64,11 +64,11 @@ fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
 pub async fn begin(
     channel: Channel,
     worker: &WorkerDescription,
-    trusted: &str,
+    trusted_roots: &str,
 ) -> Result<(Session, SessionUpdates, SessionUpdate), Status> {
     let mut client =
         DispatcherClient::new(channel).max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
-    let tls_info = Some(swarmkit::NodeTlsInfo { trust_root: trusted.as_bytes().to_vec() });
+    let tls_info = Some(swarmkit::NodeTlsInfo { trust_root: trusted_roots.as_bytes().to_vec() });
     let description = swarmkit::NodeDescription { tls_info, ..description(worker) };
     let request =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
@@ -156,7 +156,7 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
     };
     let issuance = node.certificate.unwrap_or_default().status.unwrap_or_default().state;
     let rotate = i32::from(swarmkit::issuance_status::State::Rotate);
-    let peers = message.managers.into_iter().filter_map(|one| one.peer);
+    let peers = message.managers.into_iter().filter_map(|manager| manager.peer);
     let peers = peers.map(|peer| Peer { node_id: peer.node_id, addr: peer.addr });
     let roots = String::from_utf8(message.root_ca).map_err(|_| parse_error())?;
     Ok(SessionUpdate {

@@ -40,31 +40,31 @@ type WaitersByKey = BTreeMap<String, Vec<u64>>;
 /// Resumes serving the files that the previous daemon served to tasks. Readers block until this is
 /// done. A task whose files cannot be restored is stopped.
 pub fn inherit(
-    kept: Vec<SavedDescriptors>,
+    saved_entries: Vec<SavedDescriptors>,
     context: &DeliveryContext,
 ) -> Result<InheritedTasks, TakeoverError> {
-    let mut waiting = WaitersByKey::new();
+    let mut saved_waiters = WaitersByKey::new();
     let mut files = None;
-    let mut left = Vec::new();
-    for one in kept {
-        if one.key == FILES {
-            files = Some(one);
-        } else if one.key.starts_with(WAITERS) {
-            let numbers = one.note.chunks_exact(8).filter_map(|bytes| bytes.try_into().ok());
-            waiting.insert(one.key, numbers.map(u64::from_le_bytes).collect());
+    let mut saved_tasks = Vec::new();
+    for entry in saved_entries {
+        if entry.key == FILES {
+            files = Some(entry);
+        } else if entry.key.starts_with(WAITERS) {
+            let numbers = entry.note.chunks_exact(8).filter_map(|bytes| bytes.try_into().ok());
+            saved_waiters.insert(entry.key, numbers.map(u64::from_le_bytes).collect());
         } else {
-            let key = one.key.clone();
-            left.extend(SavedTask::read(one).unwrap_or_else(|error| {
+            let key = entry.key.clone();
+            saved_tasks.extend(SavedTask::read(entry).unwrap_or_else(|error| {
                 tracing::error!(key, %error, "cannot recover a task; stopping it");
                 context.supervisor.forget(&key);
                 None
             }));
         }
     }
-    let mut shown = Vec::new();
-    for task in left {
+    let mut visible_tasks = Vec::new();
+    for task in saved_tasks {
         match task.visible_files() {
-            Ok(seen) => shown.push((task, seen)),
+            Ok(visible) => visible_tasks.push((task, visible)),
             Err(error) => {
                 tracing::error!(%error, "cannot restore a task's files");
                 task.end(&context.supervisor);
@@ -73,16 +73,16 @@ pub fn inherit(
     }
     // Blocked readers are served as soon as a file system resumes, so register the tasks first to
     // get those opens audited.
-    for (task, _) in &shown {
+    for (task, _) in &visible_tasks {
         let service = task.record.facts.as_ref().map(|facts| facts.service);
-        for tree in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
-            tree.subtree().into_iter().for_each(|id| context.opens.register(id, task.id, service));
+        for backend in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
+            backend.subtree().into_iter().for_each(|id| context.opens.register(id, task.id, service));
         }
     }
-    let shared = files.map(|files| resume(files, &shown, &waiting, context)).transpose()?;
-    let tasks = shown.into_iter().filter_map(|(task, seen)| {
+    let shared = files.map(|files| resume(files, &visible_tasks, &saved_waiters, context)).transpose()?;
+    let tasks = visible_tasks.into_iter().filter_map(|(task, visible)| {
         let id = task.id;
-        restore_task(task, seen, (shared.as_ref(), &waiting), context)
+        restore_task(task, visible, (shared.as_ref(), &saved_waiters), context)
             .inspect_err(|error| {
                 tracing::error!(task = %id, %error, "cannot restore a task's files");
                 super::handed_over_task::forget(&context.supervisor, id);
@@ -95,47 +95,47 @@ pub fn inherit(
 
 /// Resumes the shared file system with the files of all its tasks.
 fn resume(
-    kept: SavedDescriptors,
+    saved: SavedDescriptors,
     tasks: &[(SavedTask, VisibleFiles)],
-    waiting: &WaitersByKey,
+    saved_waiters: &WaitersByKey,
     context: &DeliveryContext,
 ) -> Result<Arc<FileSystem>, TakeoverError> {
-    let broken = || io::Error::from(io::ErrorKind::InvalidData);
-    let (key, offered) = kept.note.split_first_chunk::<16>().ok_or_else(broken)?;
-    let offered = offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(broken)?;
-    let published = tasks.iter().flat_map(|(task, VisibleFiles { now, former, namespace })| {
-        let secrets = (task.record.secrets, &now.secrets, former.as_ref().map(|one| &one.secrets));
-        let configs = task.record.configs.zip(now.configs.as_ref()).map(|(kind, files)| {
-            (kind, files, former.as_ref().and_then(|former| former.configs.as_ref()))
+    let invalid_data = || io::Error::from(io::ErrorKind::InvalidData);
+    let (key, offered) = saved.note.split_first_chunk::<16>().ok_or_else(invalid_data)?;
+    let offered = offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(invalid_data)?;
+    let published = tasks.iter().flat_map(|(task, VisibleFiles { now: current, former: previous, namespace })| {
+        let secrets = (task.record.secrets, &current.secrets, previous.as_ref().map(|previous| &previous.secrets));
+        let configs = task.record.configs.zip(current.configs.as_ref()).map(|(kind, files)| {
+            (kind, files, previous.as_ref().and_then(|previous| previous.configs.as_ref()))
         });
-        [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, former)| {
+        [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, previous)| {
             let files = files.clone();
-            let former = former.cloned();
+            let previous = previous.cloned();
             let namespace = namespace.clone();
             match kind {
-                SavedBackend::Shared(id) => Some(PublishedSubtree { id, files, former, namespace }),
+                SavedBackend::Shared(id) => Some(PublishedSubtree { id, files, former: previous, namespace }),
                 SavedBackend::Dedicated { .. } | SavedBackend::Memory => None,
             }
         })
     });
-    let left = saved_file_system(kept.files, offered, waiting.get(WAITERS))?;
-    let system = FileSystem::resume(options(*key, None, context), left, published.collect())?;
+    let saved_system = saved_file_system(saved.files, offered, saved_waiters.get(WAITERS))?;
+    let system = FileSystem::resume(options(*key, None, context), saved_system, published.collect())?;
     Ok(Arc::new(system))
 }
 
 fn saved_file_system(
-    files: Vec<OwnedFd>,
+    fds: Vec<OwnedFd>,
     offered: u64,
     waiters: Option<&Vec<u64>>,
 ) -> io::Result<coffer_fusefs::SavedFileSystem> {
-    let mut files = files.into_iter();
-    let (Some(device), Some(root)) = (files.next(), files.next()) else {
+    let mut fds = fds.into_iter();
+    let (Some(device), Some(root)) = (fds.next(), fds.next()) else {
         return Err(io::ErrorKind::InvalidData.into());
     };
     Ok(coffer_fusefs::SavedFileSystem {
         device,
         root,
-        namespace: files.next(),
+        namespace: fds.next(),
         offered,
         waiters: waiters.cloned().unwrap_or_default(),
     })
@@ -143,31 +143,31 @@ fn saved_file_system(
 
 /// Restores a task and its files, whichever backend serves them.
 fn restore_task(
-    left: SavedTask,
-    VisibleFiles { now, former, namespace }: VisibleFiles,
-    seen: (Option<&Arc<FileSystem>>, &WaitersByKey),
+    task: SavedTask,
+    VisibleFiles { now: current, former: previous, namespace }: VisibleFiles,
+    shared_state: (Option<&Arc<FileSystem>>, &WaitersByKey),
     context: &DeliveryContext,
 ) -> Result<HandedOverTask, TakeoverError> {
-    let SavedTask { id, record, task_fds, descriptors: [of_secrets, of_configs] } = left;
-    let show = |kind, files, descriptors| {
-        let backend = backend(kind, files, descriptors, &namespace, seen, context)?;
+    let SavedTask { id, record, task_fds, descriptors: [secret_fds, config_fds] } = task;
+    let restore_dir = |kind, files, descriptors| {
+        let backend = backend(kind, files, descriptors, &namespace, shared_state, context)?;
         Ok::<_, TakeoverError>(DeliveredDirectory::inherited(backend, context))
     };
     let (secrets_before, configs_before) =
-        former.map_or((None, None), |former| (Some(former.secrets), former.configs));
-    let secrets = show(record.secrets, (now.secrets, secrets_before), of_secrets)?;
-    let configs = record.configs.zip(now.configs);
-    let configs = configs.map(|(kind, now)| show(kind, (now, configs_before), of_configs));
+        previous.map_or((None, None), |previous| (Some(previous.secrets), previous.configs));
+    let secrets = restore_dir(record.secrets, (current.secrets, secrets_before), secret_fds)?;
+    let configs = record.configs.zip(current.configs);
+    let configs = configs.map(|(kind, current)| restore_dir(kind, (current, configs_before), config_fds));
     let configs = configs.transpose()?;
     Ok(HandedOverTask { id, record, task_fds, files: DeliveredFiles { secrets, configs } })
 }
 
 fn backend(
     kind: SavedBackend,
-    (files, former): (Vec<File>, Option<Vec<File>>),
+    (files, previous): (Vec<File>, Option<Vec<File>>),
     descriptors: Vec<OwnedFd>,
     namespace: &PidNamespace,
-    (shared, waiting): (Option<&Arc<FileSystem>>, &WaitersByKey),
+    (shared, saved_waiters): (Option<&Arc<FileSystem>>, &WaitersByKey),
     context: &DeliveryContext,
 ) -> Result<FileBackend, TakeoverError> {
     match kind {
@@ -176,22 +176,22 @@ fn backend(
             let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
             Ok(FileBackend::Shared(Arc::clone(shared), id))
         }
-        SavedBackend::Dedicated { alone, key, offered } => {
-            let left = saved_file_system(descriptors, offered, waiting.get(&waiters(Some(alone))))?;
+        SavedBackend::Dedicated { alone: owner, key, offered } => {
+            let saved_system = saved_file_system(descriptors, offered, saved_waiters.get(&waiters(Some(owner))))?;
             let published =
-                PublishedSubtree { id: alone.id, files, former, namespace: namespace.clone() };
+                PublishedSubtree { id: owner.id, files, former: previous, namespace: namespace.clone() };
             let system =
-                FileSystem::resume(options(key, Some(alone), context), left, vec![published])?;
-            Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, alone, key, context)))
+                FileSystem::resume(options(key, Some(owner), context), saved_system, vec![published])?;
+            Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, owner, key, context)))
         }
         SavedBackend::Memory => {
             let root = descriptors.into_iter().next();
             let root = root.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
-            let resumed = RamFiles::resume(root)?;
+            let ram_files = RamFiles::resume(root)?;
             // The previous daemon may have died after saving the new versions but before publishing
             // them.
-            resumed.replace(&files)?;
-            Ok(FileBackend::Memory(resumed))
+            ram_files.replace(&files)?;
+            Ok(FileBackend::Memory(ram_files))
         }
     }
 }

@@ -25,8 +25,8 @@ impl Job {
     pub(super) fn recipient(&self) -> Recipient {
         let spec = Arc::clone(&self.spec);
         let facts = self.facts.clone();
-        let here = self.here.clone();
-        Recipient { task: self.task, spec, facts, here, platform: None }
+        let node = self.here.clone();
+        Recipient { task: self.task, spec, facts, here: node, platform: None }
     }
 
     /// Decrypts the versions assigned to the task, if they fit in the node's memory budget. Returns
@@ -68,12 +68,12 @@ impl Job {
     async fn fill_files(&self, versions: &TaskVersions) -> Result<Files, RunError> {
         let owner = self.owner();
         let facts = self.facts.as_deref();
-        let sets = versions.certificates.iter().map(|held| held.current.as_ref());
+        let sets = versions.certificates.iter().map(|certificate| certificate.current.as_ref());
         let certificates = task_files::certificate_files(&self.spec, facts, owner, sets)?;
         let recipient = self.recipient();
         let versions = versions.clone();
         let mut files = recipient
-            .fill(move |filler| task_files::files(filler, owner, &versions, |file| file.wanted))
+            .fill(move |renderer| task_files::files(renderer, owner, &versions, |file| file.wanted))
             .await?;
         files.secrets.extend(certificates);
         Ok(files)
@@ -112,24 +112,24 @@ impl Job {
             return volumes.refuse(&facts.service_name);
         }
         // Secrets and configs share one directory. If names collide, the secret wins.
-        let taken: BTreeSet<_> = secrets.iter().map(|file| file.name.clone()).collect();
+        let secret_names: BTreeSet<_> = secrets.iter().map(|file| file.name.clone()).collect();
         let configs = configs.into_iter().flatten();
-        secrets.extend(configs.filter(|file| !taken.contains(&file.name)));
-        let own = self.owner();
+        secrets.extend(configs.filter(|file| !secret_names.contains(&file.name)));
+        let owner = self.owner();
         for file in &mut secrets {
             // The task's user ID has no meaning inside a container, so make root the owner instead.
-            file.uid = Some(file.uid).filter(|uid| *uid != own.0).unwrap_or(0);
-            file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
+            file.uid = Some(file.uid).filter(|uid| *uid != owner.0).unwrap_or(0);
+            file.gid = Some(file.gid).filter(|gid| *gid != owner.1).unwrap_or(0);
         }
         let sets = versions.certificates.iter().map(HeldCertificate::previous);
-        let former_certificates =
-            task_files::certificate_files(&self.spec, Some(facts), own, sets).unwrap_or_default();
+        let previous_certificates =
+            task_files::certificate_files(&self.spec, Some(facts), owner, sets).unwrap_or_default();
         let source = Source {
             task: self.task,
             service: facts.service,
             files: secrets,
             standby_files: task_files::standby_files(&self.spec),
-            former_certificates,
+            former_certificates: previous_certificates,
         };
         volumes.publish(&facts.service_name, source);
     }
@@ -147,15 +147,15 @@ impl Job {
         // Skip tasks that exist only to supply a volume, because they never read the files
         // themselves.
         if let Some(facts) = self.facts.as_deref().filter(|facts| !is_volume(facts)) {
-            let mut held = versions.held();
+            let mut held_versions = versions.held();
             let object = facts.service.object();
-            held.extend(
+            held_versions.extend(
                 versions
                     .certificates
                     .iter()
-                    .map(|one| HeldVersion::new(object, one.current.version)),
+                    .map(|certificate| HeldVersion::new(object, certificate.current.version)),
             );
-            self.setup.delivery.opens().gaps((self.task, facts.service), &held, reason);
+            self.setup.delivery.opens().gaps((self.task, facts.service), &held_versions, reason);
         }
     }
 
@@ -166,7 +166,7 @@ impl Job {
         work: Arc<Work>,
         delivered: &DeliveredFiles,
         versions: &mut TaskVersions,
-        keep: impl Fn(&TaskVersions),
+        save: impl Fn(&TaskVersions),
     ) -> Option<Signal> {
         let id = self.task;
         let assignment = work.assignments.get(&self.task)?;
@@ -185,15 +185,15 @@ impl Job {
         // node is demoted.
         drop(work);
         let files = async { self.files(cost? + delivered.old_bytes(), versions).await }.await;
-        let changed = files.map_err(|error| chain(&error)).and_then(|files| {
+        let result = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
             next.mark_shown();
             // Save the new versions with the supervisor before publishing them. Otherwise the next
             // daemon could restore the old versions.
-            keep(&next);
+            save(&next);
             delivered.replace(files.clone()).map(|()| (next, files)).map_err(|error| chain(&error))
         });
-        let signal_to_send = match changed {
+        let signal_to_send = match result {
             Ok((next, files)) => {
                 *versions = next;
                 self.note_unaudited(delivered, versions);
@@ -204,7 +204,7 @@ impl Job {
             Err(error) => {
                 tracing::error!(task = %id, error, "cannot update the task's secrets; keeping the current ones");
                 versions.drop_unused();
-                keep(versions);
+                save(versions);
                 None
             }
         };
@@ -221,15 +221,15 @@ impl Job {
         Update { certificates, changes_files, done }: Update,
         delivered: &DeliveredFiles,
         versions: &mut TaskVersions,
-        keep: impl Fn(&TaskVersions),
+        save: impl Fn(&TaskVersions),
     ) {
         let mut next = TaskVersions { certificates, ..versions.clone() };
         // A renewal must not deliver secret versions that the task does not follow.
         next.files.iter_mut().for_each(|file| file.wanted = file.shown);
         let outcome = if changes_files {
-            self.switch(&next, delivered, &keep).await.inspect_err(|_| keep(versions))
+            self.switch(&next, delivered, &save).await.inspect_err(|_| save(versions))
         } else {
-            keep(&next);
+            save(&next);
             Ok(())
         };
         if outcome.is_ok() {
@@ -242,13 +242,13 @@ impl Job {
         &self,
         next: &TaskVersions,
         delivered: &DeliveredFiles,
-        keep: impl Fn(&TaskVersions),
+        save: impl Fn(&TaskVersions),
     ) -> Result<(), String> {
         self.charge.take_turn().await;
         let cost = self.opened_cost(next) + delivered.old_bytes();
         let files = self.files(cost, next).await.map_err(|error| chain(&error))?;
         // Save first, or the next daemon could restore the old certificate.
-        keep(next);
+        save(next);
         delivered.secrets.replace(files.secrets.clone()).map_err(|error| chain(&error))?;
         self.note_unaudited(delivered, next);
         self.publish_to_volumes(files, next);

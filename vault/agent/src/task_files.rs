@@ -45,9 +45,9 @@ impl DeliveredFiles {
         self.configs.iter_mut().for_each(DeliveredDirectory::take);
     }
 
-    pub(super) fn admit(&self, inside: &AccessScope) -> std::io::Result<()> {
-        self.secrets.admit(inside)?;
-        self.configs.iter().try_for_each(|configs| configs.admit(inside))
+    pub(super) fn admit(&self, scope: &AccessScope) -> std::io::Result<()> {
+        self.secrets.admit(scope)?;
+        self.configs.iter().try_for_each(|configs| configs.admit(scope))
     }
 
     /// Returns the memory used by revisions that are older than the previous one but still held by
@@ -71,39 +71,39 @@ impl DeliveredFiles {
 }
 
 /// Returns the default owner of a task's files on nodes where each task has its own user.
-pub(super) fn owner(spec: &TaskSpec, user_lease: u32) -> (u32, u32) {
+pub(super) fn owner(spec: &TaskSpec, leased_uid: u32) -> (u32, u32) {
     if spec.image.is_some() {
         // Use root, as Docker does, because only the image knows which user it runs as.
         return (0, 0);
     }
-    spec.user.map_or((user_lease, user_lease), |RunAs { uid, gid }| (uid, gid))
+    spec.user.map_or((leased_uid, leased_uid), |RunAs { uid, gid }| (uid, gid))
 }
 
-/// Builds a task's secrets and configs, using `version` to select the version of each.
+/// Builds a task's secrets and configs, using `select_version` to select the version of each.
 pub(super) fn files(
-    filler: &Renderer<'_>,
+    renderer: &Renderer<'_>,
     owner: (u32, u32),
     versions: &TaskVersions,
-    version: impl Fn(&FileVersions) -> Option<u32>,
+    select_version: impl Fn(&FileVersions) -> Option<u32>,
 ) -> Result<Files, RunError> {
-    let name = |grant: &Grant| (grant.class, grant.name.to_string());
-    let mut all = Vec::new();
+    let class_and_name = |grant: &Grant| (grant.class, grant.name.to_string());
+    let mut granted_values = Vec::new();
     let files = versions.files.iter().enumerate().filter(|(_, file)| file.grant.is_file());
     for (position, file) in files {
-        let found = file.key(version(file)).and_then(|key| versions.values.get_key_value(&key));
-        let Some((key, value)) = found else {
-            let (class, name) = name(&file.grant);
+        let entry = file.key(select_version(file)).and_then(|key| versions.values.get_key_value(&key));
+        let Some((key, value)) = entry else {
+            let (class, name) = class_and_name(&file.grant);
             return Err(RunError::Missing(class, name));
         };
-        all.push(GrantedValue { position, grant: &file.grant, version: key.version, value });
+        granted_values.push(GrantedValue { position, grant: &file.grant, version: key.version, value });
     }
     let mut secrets = Vec::new();
     let mut configs = Vec::new();
-    for part in &all {
-        let (class, name) = name(part.grant);
-        let filled = filler.value(class, part.value, &all);
-        let filled = filled.map_err(|source| RunError::Template { class, name, source })?;
-        let file = file(part, filled, owner)?;
+    for granted in &granted_values {
+        let (class, name) = class_and_name(granted.grant);
+        let rendered = renderer.value(class, granted.value, &granted_values);
+        let rendered = rendered.map_err(|source| RunError::Template { class, name, source })?;
+        let file = file(granted, rendered, owner)?;
         if class.is_secret() { secrets.push(file) } else { configs.push(file) }
     }
     Ok(Files { secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
@@ -128,8 +128,8 @@ pub(super) fn certificate_files<'a>(
 /// Returns the name of a grant's file within its directory. A target outside that directory becomes
 /// a symlink to this file.
 fn file_name(position: usize, grant: &Grant) -> String {
-    let last = grant.target.as_str().rsplit('/').next().unwrap_or_default();
-    grant.name_in_directory().map_or_else(|| format!("{position}-{last}"), str::to_owned)
+    let base_name = grant.target.as_str().rsplit('/').next().unwrap_or_default();
+    grant.name_in_directory().map_or_else(|| format!("{position}-{base_name}"), str::to_owned)
 }
 
 /// Returns the object and the file name of each grant of `standby`.
@@ -206,7 +206,7 @@ mod tests {
             grant(Class::Config, "etc/b"),
         ];
         let spec = TaskSpec { grants, ..TaskSpec::default() };
-        let names = spec.grants.iter().enumerate().map(|(at, grant)| file_name(at, grant));
+        let names = spec.grants.iter().enumerate().map(|(position, grant)| file_name(position, grant));
         let expected =
             ["pw", "key", "2-key", "app.toml", "4-nginx.conf", "plain", "tls/key", "etc/b"];
         assert_eq!(names.collect::<Vec<_>>(), expected);

@@ -95,17 +95,17 @@ struct RenderedSettings {
 }
 
 impl RenderedSettings {
-    fn fill(filler: &Renderer<'_>) -> Result<Self, RunError> {
-        let spec = filler.spec();
-        let hostname = spec.hostname.as_ref().map(|name| filler.text(name.as_str())).transpose()?;
+    fn fill(renderer: &Renderer<'_>) -> Result<Self, RunError> {
+        let spec = renderer.spec();
+        let hostname = spec.hostname.as_ref().map(|name| renderer.text(name.as_str())).transpose()?;
         if hostname.as_ref().is_some_and(|name| !Hostname::is_plain(name)) {
             return Err(RunError::Hostname);
         }
         let container = spec.image.as_ref().map(|image| {
-            let name = filler.text("{{.Task.Name}}")?;
-            Ok::<_, RunError>((name, container_settings::filled(filler, &image.options)?))
+            let name = renderer.text("{{.Task.Name}}")?;
+            Ok::<_, RunError>((name, container_settings::filled(renderer, &image.options)?))
         });
-        Ok(Self { hostname, env: filler.env()?, container: container.transpose()? })
+        Ok(Self { hostname, env: renderer.env()?, container: container.transpose()? })
     }
 
     fn bytes(&self) -> usize {
@@ -151,46 +151,46 @@ impl Job {
         // Drop `work` early. It may hold a reference to the manager, which must shut down if this
         // node is demoted.
         drop(work);
-        let texts = self.recipient().fill(RenderedSettings::fill).await?;
+        let settings = self.recipient().fill(RenderedSettings::fill).await?;
         let headroom = self.spec.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
-        let files = self.files(cost + headroom + texts.bytes(), versions).await?;
-        Ok(RenderedTask { texts, files, registry })
+        let files = self.files(cost + headroom + settings.bytes(), versions).await?;
+        Ok(RenderedTask { texts: settings, files, registry })
     }
 
     pub(super) async fn start(
         &self,
-        RenderedTask { texts, mut files, registry }: RenderedTask,
+        RenderedTask { texts: settings, mut files, registry }: RenderedTask,
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
     ) -> Result<StartedTask, RunError> {
-        let RenderedSettings { hostname, env, container } = texts;
+        let RenderedSettings { hostname, env, container } = settings;
         let service = self.facts.as_ref().map(|facts| facts.service);
-        let reader = TaskIdentity { task: self.task, service, user: self.owner() };
+        let identity = TaskIdentity { task: self.task, service, user: self.owner() };
         let delivery = &self.setup.delivery;
-        let wanted = self.spec.delivery;
-        let (secrets, mount) = delivery.deliver(wanted, files.secrets.clone(), reader)?;
+        let method = self.spec.delivery;
+        let (secrets, mount) = delivery.deliver(method, files.secrets.clone(), identity)?;
         // Configs are not sensitive, so they do not need a private file system.
-        let wanted = if wanted == Delivery::Strict { Delivery::Shared } else { wanted };
-        let configs = files.configs.clone().map(|files| delivery.deliver(wanted, files, reader));
+        let method = if method == Delivery::Strict { Delivery::Shared } else { method };
+        let configs = files.configs.clone().map(|files| delivery.deliver(method, files, identity));
         let configs = configs.transpose()?;
         let (configs, config_mount) = configs.unzip();
         versions.mark_shown();
         let mounts = TaskMounts { secrets: mount, configs: config_mount };
         let delivered = DeliveredFiles { secrets, configs };
-        let mut own_health = None;
-        let mut started = None;
+        let mut image_health = None;
+        let mut container_status = None;
         let mut running = match self.spec.image.as_ref().zip(container) {
             None => self.command(env, hostname, mounts, &delivered).await?,
             Some((image, (name, options))) => {
-                let container = self.container_spec(image, &options, name, env, hostname);
-                let made = self.container(&container, registry, mounts, &delivered).await?;
-                own_health = health::of_image(made.check());
+                let spec = self.container_spec(image, &options, name, env, hostname);
+                let container = self.container(&spec, registry, mounts, &delivered).await?;
+                image_health = health::of_image(container.check());
                 // Pulling the image may have taken an hour, so check for newer versions.
-                let now = Arc::clone(&works.borrow());
-                files = self.catch_up(now, &delivered, versions).await?.unwrap_or(files);
-                let id = made.id().to_owned();
-                let running = self.start_container(made, &delivered).await?;
-                started = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
+                let work = Arc::clone(&works.borrow());
+                files = self.catch_up(work, &delivered, versions).await?.unwrap_or(files);
+                let id = container.id().to_owned();
+                let running = self.start_container(container, &delivered).await?;
+                container_status = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
                 running
             }
         };
@@ -205,8 +205,8 @@ impl Job {
             files: Some(files),
             running,
             task_fds,
-            own_health,
-            container: started,
+            own_health: image_health,
+            container: container_status,
         })
     }
 
@@ -297,14 +297,14 @@ impl Job {
     ) -> Result<Container, RunError> {
         let containers = self.containers.as_ref().ok_or(RunError::NoEngine)?;
         containers.make_bridges(self.spec.networks()).await?;
-        let folder = &self.setup.private_images;
-        private_images::authorize(&containers.engine, folder, &spec.image, registry.as_ref())
+        let dir = &self.setup.private_images;
+        private_images::authorize(&containers.engine, dir, &spec.image, registry.as_ref())
             .await?;
         let header = registry.map(|credential| credential.header);
         let container = Container::create(&containers.engine, spec, header, mounts).await?;
-        for other in self.spec.networks().iter().skip(1) {
-            let names = other.names(self.service_name());
-            containers.engine.connect(container.id(), &other.network, names).await?;
+        for attachment in self.spec.networks().iter().skip(1) {
+            let names = attachment.names(self.service_name());
+            containers.engine.connect(container.id(), &attachment.network, names).await?;
         }
         files.admit(&AccessScope::Container(container.id().into())).map_err(RunError::Admit)?;
         Ok(container)
@@ -324,8 +324,8 @@ impl Job {
             let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"));
             groups.is_ok_and(|groups| groups.contains(&id))
         };
-        let first = PidNamespace::of(running.init_pid()).ok();
-        if let Some(namespace) = first.filter(|_| is_inside(running.init_pid())) {
+        let init_namespace = PidNamespace::of(running.init_pid()).ok();
+        if let Some(namespace) = init_namespace.filter(|_| is_inside(running.init_pid())) {
             files.admit(&namespace.into()).map_err(RunError::Admit)?;
         }
         Ok(running)
@@ -334,10 +334,10 @@ impl Job {
     /// Returns the container's published ports. They are informational, so a failed lookup does not
     /// fail the task.
     async fn ports_of(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
-        let Some(all) = self.containers.as_ref().filter(|_| !options.ports.is_empty()) else {
+        let Some(containers) = self.containers.as_ref().filter(|_| !options.ports.is_empty()) else {
             return Vec::new();
         };
-        all.engine.ports(container).await.unwrap_or_default()
+        containers.engine.ports(container).await.unwrap_or_default()
     }
 
     /// Updates the files of a task that has not started yet to the latest assigned versions.
@@ -360,7 +360,7 @@ impl Job {
     }
 
     /// Returns the labels that Docker puts on a task's container.
-    fn labels(&self, name: &str, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    fn labels(&self, name: &str, custom: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let service =
             self.facts.as_ref().map_or_else(String::new, |facts| facts.service.to_string());
         let labels = [
@@ -373,7 +373,7 @@ impl Job {
         ];
         // Our labels take precedence. The node relies on them, so a service must not override them.
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value));
-        own.clone().into_iter().chain(labels).collect()
+        custom.clone().into_iter().chain(labels).collect()
     }
 
     fn service_name(&self) -> &str {

@@ -92,9 +92,9 @@ impl TaskVersions {
 
     /// Decrypts the wanted values that have not been decrypted yet.
     pub(super) fn open(&mut self, values: &Values) -> Result<(), RunError> {
-        let wanted = self.files.iter().filter_map(|file| Some((file.key(file.wanted)?, file)));
+        let desired = self.files.iter().filter_map(|file| Some((file.key(file.wanted)?, file)));
         let missing: BTreeMap<_, _> =
-            wanted.filter(|(key, _)| !self.values.contains_key(key)).collect();
+            desired.filter(|(key, _)| !self.values.contains_key(key)).collect();
         let mut reader = values.reader();
         for (key, file) in missing {
             let value = reader.get(key).map_err(|source| {
@@ -126,8 +126,8 @@ impl TaskVersions {
     /// Returns the distinct versions currently in the task's files.
     pub(super) fn held(&self) -> Vec<HeldVersion> {
         let files = self.files.iter().filter(|file| file.grant.is_file());
-        let held = files.filter_map(|file| Some(file.grant.held(file.shown?)));
-        held.collect::<BTreeSet<_>>().into_iter().collect()
+        let versions = files.filter_map(|file| Some(file.grant.held(file.shown?)));
+        versions.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
 
@@ -142,18 +142,18 @@ mod tests {
         let object = ObjectId::from_entropy([1; 17]).to_string();
         let grant = Grant::for_registry(&object, "a").unwrap();
         let mut versions = TaskVersions::new(&[grant.clone(), grant]);
-        for (wanted, former) in [
+        for (desired, expected) in [
             ([1, 1], [1, 1]),
             ([2, 1], [1, 1]),
             ([2, 2], [1, 1]),
             ([3, 2], [2, 1]),
             ([3, 2], [2, 1]),
         ] {
-            versions.files[0].wanted = Some(wanted[0]);
-            versions.files[1].wanted = Some(wanted[1]);
+            versions.files[0].wanted = Some(desired[0]);
+            versions.files[1].wanted = Some(desired[1]);
             versions.mark_shown();
-            let found: Vec<_> = versions.files.iter().map(|file| file.former).collect();
-            assert_eq!(found, former.map(Some), "{wanted:?}");
+            let actual: Vec<_> = versions.files.iter().map(|file| file.former).collect();
+            assert_eq!(actual, expected.map(Some), "{desired:?}");
         }
     }
 }

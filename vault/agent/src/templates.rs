@@ -89,15 +89,15 @@ impl Recipient {
     ) -> T {
         static EXPENSIVE: Semaphore = Semaphore::const_new(1);
         {
-            let quick = self.filler(WorkBudget::quick());
-            let filled = fill(&quick);
-            if !quick.work.is_exhausted() {
-                return filled;
+            let renderer = self.filler(WorkBudget::quick());
+            let output = fill(&renderer);
+            if !renderer.work.is_exhausted() {
+                return output;
             }
         }
-        let turn = EXPENSIVE.acquire().await;
+        let permit = EXPENSIVE.acquire().await;
         blocking_or_never(move || {
-            let _turn = turn;
+            let _permit = permit;
             fill(&self.filler(WorkBudget::default()))
         })
         .await
@@ -110,13 +110,13 @@ impl Renderer<'_> {
     }
 
     fn subject(&self) -> Result<Subject<'_>, RenderError> {
-        let Recipient { task, facts, here, platform, .. } = self.of;
+        let Recipient { task, facts, here: node, platform, .. } = self.of;
         let (os, architecture) = platform.as_ref().map_or((OS, ARCH), |(os, arch)| (os, arch));
         Ok(Subject {
             task: *task,
             facts: facts.as_deref().ok_or(RenderError::Unknown)?,
-            node_id: &here.node_id,
-            hostname: &here.hostname,
+            node_id: &node.node_id,
+            hostname: &node.hostname,
             os,
             architecture,
         })
@@ -140,13 +140,13 @@ impl Renderer<'_> {
         self.of.spec.env.iter().map(entry).collect()
     }
 
-    /// Renders a secret or config if it is a template. `all` lists the values that the template may
+    /// Renders a secret or config if it is a template. `granted_values` lists the values that the template may
     /// refer to. The result has the creation time of its newest input.
     pub fn value(
         &self,
         class: Class,
         value: &Value,
-        all: &[GrantedValue<'_>],
+        granted_values: &[GrantedValue<'_>],
     ) -> Result<RenderedValue, RenderError> {
         if !value.is_template {
             return Ok(RenderedValue { value: value.clone(), inputs_hash: 0 });
@@ -155,16 +155,16 @@ impl Renderer<'_> {
         let mut inputs_hash = Context::new(&SHA256);
         // If a variable is set twice, the last value wins.
         let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
-        let mut answer = |asked: TemplateLookup, name: &str| match asked {
+        let mut look_up = |lookup: TemplateLookup, name: &str| match lookup {
             TemplateLookup::Value(class) => {
-                let is_it = |part: &&GrantedValue<'_>| {
-                    (part.grant.class, part.grant.target.as_str()) == (class, name)
+                let is_match = |granted: &&GrantedValue<'_>| {
+                    (granted.grant.class, granted.grant.target.as_str()) == (class, name)
                 };
-                let part = all.iter().find(is_it)?;
-                created_at = created_at.max(part.value.created_at);
-                inputs_hash.update(part.grant.object.as_str().as_bytes());
-                inputs_hash.update(&part.version.to_le_bytes());
-                Some(part.value.content.expose().to_vec())
+                let granted = granted_values.iter().find(is_match)?;
+                created_at = created_at.max(granted.value.created_at);
+                inputs_hash.update(granted.grant.object.as_str().as_bytes());
+                inputs_hash.update(&granted.version.to_le_bytes());
+                Some(granted.value.content.expose().to_vec())
             }
             TemplateLookup::Variable => {
                 self.env.get_or_init(env).get(name).map(|value| (*value).into())
@@ -172,12 +172,12 @@ impl Renderer<'_> {
         };
         let template = Template::parse_within(value.content.expose(), &self.work)?;
         // Intermediate buffers are wiped when they are freed.
-        let filled = template.render(&self.subject()?, Some(&mut answer), &self.work)?;
+        let rendered = template.render(&self.subject()?, Some(&mut look_up), &self.work)?;
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
-        if filled.len() >= end {
+        if rendered.len() >= end {
             return Err(RenderError::Long { class, end });
         }
-        let content = Guarded::filled(filled.len(), |room| room.copy_from_slice(&filled))?;
+        let content = Guarded::filled(rendered.len(), |buffer| buffer.copy_from_slice(&rendered))?;
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
         let inputs_hash = inputs_hash.finish();
         let inputs_hash = inputs_hash.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     fn value(text: &str, secs: u64, is_template: bool) -> Value {
-        let content = Guarded::filled(text.len(), |room| room.copy_from_slice(text.as_bytes()));
+        let content = Guarded::filled(text.len(), |buffer| buffer.copy_from_slice(text.as_bytes()));
         let created_at = Timestamp::from_nanos(secs * 1_000_000_000);
         Value { created_at, is_template, content: Arc::new(content.unwrap()) }
     }
@@ -228,43 +228,43 @@ mod tests {
         let service = ServiceId::from_entropy([4; 17]);
         let facts =
             Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
-        let here = TemplateNode { node_id: "n".to_owned(), hostname: "one".to_owned() };
+        let node = TemplateNode { node_id: "n".to_owned(), hostname: "one".to_owned() };
         let task = TaskId::from_entropy([5; 17]);
         let spec = Arc::new(spec);
         let facts = Some(Arc::new(facts));
-        let recipient = Recipient { task, spec, facts, here, platform: None };
-        let filler = recipient.filler(WorkBudget::default());
+        let recipient = Recipient { task, spec, facts, here: node, platform: None };
+        let renderer = recipient.filler(WorkBudget::default());
         let password = grant(Class::Secret, "password");
         let plain = grant(Class::Config, "plain");
         let values = [value("{{raw}}", 7, true), value("plain", 3, false)];
-        let all = |version| {
+        let granted_values = |version| {
             let password =
                 GrantedValue { position: 0, grant: &password, version, value: &values[0] };
             [password, GrantedValue { position: 1, grant: &plain, version: 1, value: &values[1] }]
         };
         let text = "{{env \"AT\"}} {{secret \"password\"}} {{config \"plain\"}}{{env \"NO\"}}";
-        let filled =
-            |version| filler.value(Class::Config, &value(text, 5, true), &all(version)).unwrap();
-        let first = filled(1);
+        let render =
+            |version| renderer.value(Class::Config, &value(text, 5, true), &granted_values(version)).unwrap();
+        let first = render(1);
         assert_eq!(first.value.content.expose(), b"db.internal {{raw}} plain");
         assert_eq!(first.value.created_at, Timestamp::from_nanos(7_000_000_000));
         assert_eq!(
             first.inputs_hash,
-            filled(1).inputs_hash,
+            render(1).inputs_hash,
             "the hash should be stable across daemons"
         );
-        assert_ne!(first.inputs_hash, filled(2).inputs_hash);
-        let missing =
-            filler.value(Class::Config, &value("{{config \"password\"}}", 5, true), &all(1));
-        let error = missing.err().unwrap().to_string();
+        assert_ne!(first.inputs_hash, render(2).inputs_hash);
+        let result =
+            renderer.value(Class::Config, &value("{{config \"password\"}}", 5, true), &granted_values(1));
+        let error = result.err().unwrap().to_string();
         assert_eq!(error, "line 1 of a template: the task has no config with this target");
-        let long = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
-        let long = filler.value(Class::Secret, &value(long, 5, true), &all(1));
-        assert!(matches!(long, Err(RenderError::Long { end: SECRET_BYTES_END, .. })));
-        assert_eq!(filler.env().unwrap()[2], "HOST=one-1");
-        let unknown = Recipient { facts: None, ..recipient.clone() };
-        let unknown = unknown.filler(WorkBudget::default());
-        assert!(matches!(unknown.env(), Err(RenderError::Unknown)));
-        assert_eq!(unknown.text("as it is").unwrap(), "as it is");
+        let long_template = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
+        let result = renderer.value(Class::Secret, &value(long_template, 5, true), &granted_values(1));
+        assert!(matches!(result, Err(RenderError::Long { end: SECRET_BYTES_END, .. })));
+        assert_eq!(renderer.env().unwrap()[2], "HOST=one-1");
+        let without_facts = Recipient { facts: None, ..recipient.clone() };
+        let without_facts = without_facts.filler(WorkBudget::default());
+        assert!(matches!(without_facts.env(), Err(RenderError::Unknown)));
+        assert_eq!(without_facts.text("as it is").unwrap(), "as it is");
     }
 }

@@ -167,7 +167,7 @@ impl Inner {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.has_source(name) || self.volumes.get(name).is_some_and(|one| !one.is_empty)
+        self.has_source(name) || self.volumes.get(name).is_some_and(|volume| !volume.is_empty)
     }
 
     /// Returns `true` if the assignments have arrived and include no task of this service.
@@ -183,7 +183,7 @@ impl Inner {
     /// Returns the versions that a container or systemd unit would get if it started now.
     fn shown(&self, name: &str) -> Vec<HeldVersion> {
         let mounted = self.ledger.shown.get(name).filter(|_| self.volumes.contains_key(name));
-        let mounted = mounted.map(|shown| shown.now.clone());
+        let mounted = mounted.map(|versions| versions.now.clone());
         mounted.or_else(|| self.source(name).map(Source::held)).unwrap_or_default()
     }
 
@@ -192,8 +192,8 @@ impl Inner {
         let newest = self.read.get(name).and_then(|tasks| tasks.last());
         let Some((source, volume)) = newest.zip(self.volumes.get_mut(name)) else { return Ok(()) };
         volume.fill(source, self.observer.as_ref(), opens)?;
-        let shown = self.ledger.shown.entry(name.to_owned()).or_default();
-        shown.change(source.held(), clock::now().secs());
+        let versions = self.ledger.shown.entry(name.to_owned()).or_default();
+        versions.change(source.held(), clock::now().secs());
         Ok(())
     }
 
@@ -223,26 +223,26 @@ impl Volumes {
     /// Takes over the volumes left by the previous daemon. They are available to systemd units
     /// immediately, and to Docker once the driver is running.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
-        let folder = directories.run.join(FOLDER);
+        let dir = directories.run.join(FOLDER);
         let ledger_path = directories.run.join(LEDGER);
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the list of secret versions that containers and units use");
             Ledger::default()
         });
         let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
-        for (name, root) in mount_points::existing(&folder)? {
+        for (name, root) in mount_points::existing(&dir)? {
             match RamFiles::resume(root).and_then(Volume::of) {
                 Ok(volume) => drop(inner.volumes.insert(name, volume)),
                 Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
             }
         }
         Ok(Self {
-            folder,
+            folder: dir,
             known: directories.state.join(FOLDER),
             inner: Mutex::new(inner),
             showing: Mutex::default(),
             published: Notify::new(),
-            engine,
+            engine: engine,
             plugin_dir: directories.plugins.to_owned(),
             serving: Mutex::default(),
             changed: Notify::new(),
@@ -275,9 +275,9 @@ impl Volumes {
     pub fn observe(self: &Arc<Self>) {
         let observer = &mut self.inner.lock().observer;
         if observer.is_none() {
-            let started = Observer::start(Arc::downgrade(self));
+            let result = Observer::start(Arc::downgrade(self));
             let warn = |error: &_| tracing::warn!(%error, "fanotify is unavailable: opens through volumes are not recorded");
-            *observer = started.inspect_err(warn).ok();
+            *observer = result.inspect_err(warn).ok();
         }
     }
 
@@ -325,8 +325,8 @@ impl Volumes {
             return;
         }
         let tasks = inner.read.entry(service.to_owned()).or_default();
-        match tasks.iter_mut().find(|known| known.task == source.task) {
-            Some(known) => *known = source,
+        match tasks.iter_mut().find(|existing| existing.task == source.task) {
+            Some(existing) => *existing = source,
             None => tasks.push(source),
         }
         self.show(&mut inner, service);
@@ -352,7 +352,7 @@ impl Volumes {
         inner.refused.remove(&task);
         inner.starting.remove(&task);
         let Some(tasks) = inner.read.get_mut(service) else { return };
-        tasks.retain(|known| known.task != task);
+        tasks.retain(|source| source.task != task);
         if tasks.is_empty() {
             inner.read.remove(service);
         } else {
@@ -367,11 +367,11 @@ impl Volumes {
         let Some(source) = inner.source(name) else { return true };
         let current = source.held();
         let service = source.service.object();
-        let is_current = |held: &HeldVersion| held.object != service || current.contains(held);
+        let is_current = |version: &HeldVersion| version.object != service || current.contains(version);
         let mut units = inner.ledger.loads.values().filter(|load| load.name == name);
         let mut containers = inner.ledger.containers.iter().filter(|(key, _)| key.1 == name);
         units.all(|load| load.held.iter().all(is_current))
-            && containers.all(|(_, one)| !one.note.is_empty() && one.held.iter().all(is_current))
+            && containers.all(|(_, record)| !record.note.is_empty() && record.held.iter().all(is_current))
     }
 
     /// Returns the audit record for an opened volume file. If the file cannot be identified,
@@ -379,12 +379,12 @@ impl Volumes {
     fn identify(&self, file: &Stat) -> Option<OpenDetails> {
         let inner = self.inner.lock();
         let (name, volume) = inner.volumes.iter().find(|(_, volume)| volume.contains(file))?;
-        let what = volume.identify(file).cloned();
-        if what.is_none() {
+        let details = volume.identify(file).cloned();
+        if details.is_none() {
             let reason = "a file of an earlier revision was opened through a descriptor";
             inner.source(name)?.note_gap(&self.opens, reason);
         }
-        what
+        details
     }
 
     fn note_lost_opens(&self) {
@@ -412,8 +412,8 @@ impl Volumes {
         let inner = &mut *self.inner.lock();
         let starting = inner.starting.extract_if(.., |_, name| name == service);
         inner.refused.extend(starting.map(|(task, _)| task));
-        let earlier = inner.read.remove(service).into_iter().flatten();
-        inner.refused.extend(earlier.map(|source| source.task));
+        let sources = inner.read.remove(service).into_iter().flatten();
+        inner.refused.extend(sources.map(|source| source.task));
         inner.revoke(service);
     }
 
@@ -427,18 +427,18 @@ impl Volumes {
     pub fn expire_orphans(&self, services: &BTreeSet<&str>) -> Option<Instant> {
         let mut inner = self.inner.lock();
         let names: BTreeSet<String> = inner.volumes.keys().cloned().collect();
-        let is_alone = |name: &String| !services.contains(name.as_str());
-        let mut alone = std::mem::take(&mut inner.alone);
-        alone.retain(|name, _| is_alone(name) && inner.has(name));
-        for name in names.into_iter().filter(|name| is_alone(name) && inner.has(name)) {
-            alone.entry(name).or_insert_with(Instant::now);
+        let is_orphan = |name: &String| !services.contains(name.as_str());
+        let mut orphans = std::mem::take(&mut inner.alone);
+        orphans.retain(|name, _| is_orphan(name) && inner.has(name));
+        for name in names.into_iter().filter(|name| is_orphan(name) && inner.has(name)) {
+            orphans.entry(name).or_insert_with(Instant::now);
         }
-        for name in alone.extract_if(.., |_, since| since.elapsed() >= ORPHAN_GRACE_PERIOD) {
-            inner.revoke(&name.0);
+        for orphan in orphans.extract_if(.., |_, since| since.elapsed() >= ORPHAN_GRACE_PERIOD) {
+            inner.revoke(&orphan.0);
         }
-        let due = alone.values().map(|since| *since + ORPHAN_GRACE_PERIOD).min();
-        inner.alone = alone;
-        due
+        let next_check = orphans.values().map(|since| *since + ORPHAN_GRACE_PERIOD).min();
+        inner.alone = orphans;
+        next_check
     }
 
     /// Empties all volumes. Called when the node has left its cluster or does not serve volumes.
@@ -453,7 +453,7 @@ impl Volumes {
 
     /// Mounts a volume in the engine's mount namespace, and returns the directory to give to the
     /// container.
-    async fn mount(&self, name: &str, engine: i32) -> Result<PathBuf, VolumeError> {
+    async fn mount(&self, name: &str, engine_pid: i32) -> Result<PathBuf, VolumeError> {
         self.path(name)?;
         if !self.wait_for_files(name, Inner::has, MOUNT_TIMEOUT).await {
             let mut inner = self.inner.lock();
@@ -467,8 +467,8 @@ impl Volumes {
             return Err(error(name.to_owned()));
         }
         let tree = self.tree_of(name)?;
-        let _alone = self.showing.lock();
-        Ok(mount_points::mount_for_engine(&self.folder, name, &tree, engine)?)
+        let _guard = self.showing.lock();
+        Ok(mount_points::mount_for_engine(&self.folder, name, &tree, engine_pid)?)
     }
 
     /// Waits for a service's files, and returns whether they became available. Waits only briefly
@@ -476,22 +476,22 @@ impl Volumes {
     async fn wait_for_files(
         &self,
         name: &str,
-        is_there: AvailabilityCheck,
+        is_available: AvailabilityCheck,
         max_wait: Duration,
     ) -> bool {
-        let begun = Instant::now();
-        let mut filled = pin!(self.filled(name, is_there));
-        if timeout_at(begun + UNASSIGNED_TIMEOUT, &mut filled).await.is_ok() {
+        let start = Instant::now();
+        let mut filled = pin!(self.filled(name, is_available));
+        if timeout_at(start + UNASSIGNED_TIMEOUT, &mut filled).await.is_ok() {
             return true;
         }
         let is_absent = self.inner.lock().is_absent(name);
-        !is_absent && timeout_at(begun + max_wait, filled).await.is_ok()
+        !is_absent && timeout_at(start + max_wait, filled).await.is_ok()
     }
 
-    async fn filled(&self, name: &str, is_there: AvailabilityCheck) {
+    async fn filled(&self, name: &str, is_available: AvailabilityCheck) {
         loop {
             let published = self.published.notified();
-            if is_there(&self.inner.lock(), name) {
+            if is_available(&self.inner.lock(), name) {
                 return;
             }
             published.await;
@@ -517,19 +517,19 @@ impl Volumes {
 
     /// Handles the engine's request to create a volume.
     fn create(&self, name: &str) -> Result<(), VolumeError> {
-        let known = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
+        let service = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
         fs::create_dir_all(&self.known)?;
-        fs::File::create(self.known.join(known.as_str()))?.sync_all()?;
+        fs::File::create(self.known.join(service.as_str()))?.sync_all()?;
         Ok(fs::File::open(&self.known)?.sync_all()?)
     }
 
     /// Returns the path at which the engine finds the mounted volume.
     fn path(&self, name: &str) -> Result<PathBuf, VolumeError> {
         // The engine asks every driver about volumes whose driver it does not know yet.
-        let known = ServiceName::parse(name).ok();
-        let known = known.filter(|name| self.known.join(name.as_str()).exists());
-        let known = known.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
-        Ok(mount_points::engine_path(&self.folder, known.as_str()))
+        let service = ServiceName::parse(name).ok();
+        let service = service.filter(|name| self.known.join(name.as_str()).exists());
+        let service = service.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
+        Ok(mount_points::engine_path(&self.folder, service.as_str()))
     }
 
     fn names(&self) -> Vec<String> {

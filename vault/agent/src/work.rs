@@ -95,13 +95,13 @@ impl ValueReader<'_> {
             Values::Sealed(manager) => manager,
         };
         let view = manager.consensus().view();
-        let Some(of) = view.state.of_class(key.class).get(key.object) else { return Ok(None) };
-        let Some(found) = of.version(key.version) else { return Ok(None) };
-        let open = || manager.open_version(key.class, key.object, found);
-        let created_at = found.created_at;
-        let is_template = of.is_template;
-        let value = |content| Value { created_at, is_template, content: Arc::new(content) };
-        let Some(field) = key.field else { return Ok(Some(value(open()?))) };
+        let Some(stored) = view.state.of_class(key.class).get(key.object) else { return Ok(None) };
+        let Some(version) = stored.version(key.version) else { return Ok(None) };
+        let open = || manager.open_version(key.class, key.object, version);
+        let created_at = version.created_at;
+        let is_template = stored.is_template;
+        let to_value = |content| Value { created_at, is_template, content: Arc::new(content) };
+        let Some(field) = key.field else { return Ok(Some(to_value(open()?))) };
         let object = Some(ValueKey { field: None, ..key });
         if self.object != object {
             // A value that is not an object has no fields.
@@ -110,24 +110,24 @@ impl ValueReader<'_> {
             (self.object, self.fields) = (object, fields.collect());
         }
         let Some(bytes) = self.fields.get(&field).map(Plaintext::expose) else { return Ok(None) };
-        Ok(Some(value(Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes))?)))
+        Ok(Some(to_value(Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes))?)))
     }
 }
 
 /// Watches a manager's own assignments. The channel closes when Raft shuts down.
 pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
     let mut views = manager.consensus().views();
-    let moment = |state: &State| (state.workload_index(), state.delivery_index());
-    let first = views.borrow_and_update().clone();
-    let mut seen = moment(&first.state);
-    let assignments = first.state.assignments(manager.node_id());
-    drop(first);
+    let indexes_of = |state: &State| (state.workload_index(), state.delivery_index());
+    let initial_view = views.borrow_and_update().clone();
+    let mut last_indexes = indexes_of(&initial_view.state);
+    let assignments = initial_view.state.assignments(manager.node_id());
+    drop(initial_view);
     let values = Values::Sealed(Arc::clone(&manager));
     let (sender, works) = watch::channel(Arc::new(Work { assignments, values, is_synced: true }));
     tokio::spawn(async move {
         loop {
             let next = async {
-                let view = views.wait_for(|view| moment(&view.state) != seen).await;
+                let view = views.wait_for(|view| indexes_of(&view.state) != last_indexes).await;
                 view.map(|view| view.clone()).ok()
             };
             let view = tokio::select! {
@@ -137,20 +137,20 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
                 () = sender.closed() => None,
             };
             let Some(view) = view else { return };
-            seen = moment(&view.state);
-            let look = Throttle::begin();
+            last_indexes = indexes_of(&view.state);
+            let throttle = Throttle::begin();
             let assignments = view.state.assignments(manager.node_id());
             // Holding the view while waiting would keep that entire state in memory.
             drop(view);
-            sender.send_if_modified(|before| {
-                let is_news = before.assignments != assignments;
+            sender.send_if_modified(|work| {
+                let has_changed = work.assignments != assignments;
                 let values = Values::Sealed(Arc::clone(&manager));
-                *before = Arc::new(Work { assignments, values, is_synced: true });
-                is_news
+                *work = Arc::new(Work { assignments, values, is_synced: true });
+                has_changed
             });
             // Without throttling, thousands of changing tasks would monopolize the agent's thread.
             tokio::select! {
-                () = look.end().take() => {}
+                () = throttle.end().take() => {}
                 () = sender.closed() => return,
             }
         }

@@ -124,52 +124,52 @@ impl WorkerFiles {
     /// Writes all files. The file that is written last marks the directory as belonging to a
     /// worker.
     pub fn write(&self) -> io::Result<()> {
-        let folder = self.folder.as_ref();
+        let dir = self.folder.as_ref();
         let key = self.disk_key.expose();
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
-        replace(folder, disk_key::NAME, &file)?;
-        let own = identity::to_file(&self.credentials, key, entropy::random());
-        replace(folder, identity::NAME, &own)?;
-        replace(folder, node::NAME, &self.membership.to_file(key, entropy::random()))?;
+        replace(dir, disk_key::NAME, &file)?;
+        let identity_file = identity::to_file(&self.credentials, key, entropy::random());
+        replace(dir, identity::NAME, &identity_file)?;
+        replace(dir, node::NAME, &self.membership.to_file(key, entropy::random()))?;
         let context = self.membership.context();
         let file = managers::to_file(&self.remembered, key, &context, entropy::random());
-        replace(folder, managers::NAME, &file)?;
-        let known = self.known.to_file(key, &context, entropy::random());
-        replace(folder, known_file::NAME, &known)
+        replace(dir, managers::NAME, &file)?;
+        let addresses_file = self.known.to_file(key, &context, entropy::random());
+        replace(dir, known_file::NAME, &addresses_file)
     }
 
     fn read(home: &dyn Home) -> Result<Self, ManagerError> {
         let path = Path::new(CLUSTER);
-        let io = |file| move |source| ManagerError::Io { file, source };
-        let folder = home.existing(CLUSTER).map_err(io(CLUSTER))?;
+        let io_error = |file| move |source| ManagerError::Io { file, source };
+        let dir = home.existing(CLUSTER).map_err(io_error(CLUSTER))?;
         let read = |name| {
             home.read_closed(&path.join(name)).map_err(|error| match error {
-                HomeError::Io { source, .. } => io(name)(source),
-                open => open.into(),
+                HomeError::Io { source, .. } => io_error(name)(source),
+                error => error.into(),
             })
         };
         let disk_key = DiskKey::parse(&read(disk_key::NAME)?)?;
         let membership = Membership::parse(disk_key.expose(), &read(node::NAME)?)?;
         let credentials = identity::parse(disk_key.expose(), &read(identity::NAME)?)?;
-        let known = read(known_file::NAME)?;
+        let addresses_file = read(known_file::NAME)?;
         let context = membership.context();
-        let known = WorkerAddresses::parse(disk_key.expose(), &context, &known)?;
-        let remembered = managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?;
-        Ok(Self { folder, disk_key, membership, credentials, known, remembered })
+        let addresses = WorkerAddresses::parse(disk_key.expose(), &context, &addresses_file)?;
+        let trusted = managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?;
+        Ok(Self { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted })
     }
 }
 
 impl Worker {
     /// Creates a worker from its persistent state.
     pub fn of(files: WorkerFiles) -> Result<Self, TlsError> {
-        let WorkerFiles { folder, disk_key, membership, credentials, known, remembered } = files;
+        let WorkerFiles { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted } = files;
         Ok(Self {
             membership,
-            folder,
+            folder: dir,
             disk_key,
             tls: Tls::new(&credentials)?,
-            known: Mutex::new(known),
-            remembered: Mutex::new(remembered),
+            known: Mutex::new(addresses),
+            remembered: Mutex::new(trusted),
             refreshing: tokio::sync::Mutex::new(()),
             hints: Vec::new(),
             announced: watch::Sender::new(Vec::new()),
@@ -234,9 +234,9 @@ impl Worker {
 
     /// Waits until the worker has a session.
     pub async fn in_session(&self) {
-        let mut seen = self.seen.subscribe();
+        let mut receiver = self.seen.subscribe();
         // This cannot fail, because the worker owns the sender.
-        seen.wait_for(|seen| seen.through.is_some()).await.ok();
+        receiver.wait_for(|status| status.through.is_some()).await.ok();
     }
 
     /// Returns this worker's own address and the managers' addresses.
@@ -252,8 +252,8 @@ impl Worker {
 
     /// Reads this worker's credentials from its identity file.
     pub fn credentials(&self) -> Result<Credentials, ManagerError> {
-        let io = |source| ManagerError::Io { file: identity::NAME, source };
-        let file = Zeroizing::new(self.folder.read(identity::NAME).map_err(io)?);
+        let io_error = |source| ManagerError::Io { file: identity::NAME, source };
+        let file = Zeroizing::new(self.folder.read(identity::NAME).map_err(io_error)?);
         Ok(identity::parse(self.disk_key.expose(), &file)?)
     }
 
@@ -265,8 +265,8 @@ impl Worker {
     /// Returns a TLS client configuration that accepts only known managers. A valid certificate is
     /// not enough.
     pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let remembered = self.remembered();
-        let keys = remembered.managers.iter().flat_map(|manager| &manager.keys);
+        let trusted = self.remembered();
+        let keys = trusted.managers.iter().flat_map(|manager| &manager.keys);
         self.tls.client_of(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
     }
 
@@ -281,11 +281,11 @@ impl Worker {
 
     /// Returns whether the given list matches this worker's known managers.
     fn has_same_managers(&self, managers: &[Peer]) -> bool {
-        let places = |managers: &[Peer]| -> BTreeSet<(String, String)> {
-            let reached = managers.iter().filter(|one| !one.addr.is_empty());
-            reached.map(|one| (one.node_id.clone(), one.addr.clone())).collect()
+        let endpoints = |managers: &[Peer]| -> BTreeSet<(String, String)> {
+            let reachable = managers.iter().filter(|peer| !peer.addr.is_empty());
+            reachable.map(|peer| (peer.node_id.clone(), peer.addr.clone())).collect()
         };
-        places(managers) == places(&self.known().managers)
+        endpoints(managers) == endpoints(&self.known().managers)
     }
 
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
@@ -293,52 +293,52 @@ impl Worker {
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
         let _guard = self.refreshing.lock().await;
         let before = self.remembered();
-        let known = self.known().managers;
+        let known_peers = self.known().managers;
         let addrs = before
             .known()
             .into_iter()
-            .map(|one| one.addr)
-            .chain(known.into_iter().map(|one| one.addr))
+            .map(|manager| manager.addr)
+            .chain(known_peers.into_iter().map(|peer| peer.addr))
             .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
-        let asker = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
-        let responses = asker.ask_known(&before.known(), addrs).await;
+        let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
+        let responses = poller.ask_known(&before.known(), addrs).await;
         let after = before.clone().after(&responses);
-        let is_known = after == before && self.known().managers == peers(&after.managers);
-        if responses.is_empty() || is_known {
+        let is_unchanged = after == before && self.known().managers == peers(&after.managers);
+        if responses.is_empty() || is_unchanged {
             return Ok(());
         }
-        let names: Vec<_> = after.managers.iter().map(|one| one.id.as_str()).collect();
+        let names: Vec<_> = after.managers.iter().map(|manager| manager.id.as_str()).collect();
         tracing::info!(managers = names.join(" "), "this worker's managers changed");
         self.remember(after)
     }
 
-    fn remember(&self, remembered: TrustedManagers) -> io::Result<()> {
+    fn remember(&self, trusted: TrustedManagers) -> io::Result<()> {
         let key = self.disk_key.expose();
         let context = self.membership.context();
-        let file = managers::to_file(&remembered, key, &context, entropy::random());
+        let file = managers::to_file(&trusted, key, &context, entropy::random());
         replace(self.folder.as_ref(), managers::NAME, &file)?;
-        let mut known = self.known.lock();
-        if !remembered.managers.is_empty() {
-            known.managers = peers(&remembered.managers);
+        let mut addresses = self.known.lock();
+        if !trusted.managers.is_empty() {
+            addresses.managers = peers(&trusted.managers);
         }
-        let file = known.to_file(key, &context, entropy::random());
-        *self.remembered.lock() = remembered;
+        let file = addresses.to_file(key, &context, entropy::random());
+        *self.remembered.lock() = trusted;
         replace(self.folder.as_ref(), known_file::NAME, &file)
     }
 
     /// Returns the managers in random order, to spread workers across them.
     fn managers(&self) -> Vec<Peer> {
         let mut managers = self.known().managers;
-        let mut drawn: Vec<(u64, Peer)> =
+        let mut shuffled: Vec<(u64, Peer)> =
             managers.drain(..).map(|peer| (u64::from_le_bytes(entropy::random()), peer)).collect();
-        drawn.sort_by_key(|(draw, _)| *draw);
-        drawn.into_iter().map(|(_, peer)| peer).collect()
+        shuffled.sort_by_key(|(rank, _)| *rank);
+        shuffled.into_iter().map(|(_, peer)| peer).collect()
     }
 
     /// Switches to a new root CA bundle, provided that it validates this worker's own certificate.
     async fn trust_roots(&self, roots: &str) -> Result<(), WorkerError> {
-        let _alone = self.renewing.lock().await;
+        let _guard = self.renewing.lock().await;
         if roots.is_empty() || *self.tls.roots() == *roots {
             return Ok(());
         }
@@ -383,31 +383,31 @@ impl Worker {
     }
 
     async fn request_certificate(&self) -> Result<Credentials, WorkerError> {
-        let own = KeyAndCsr::generate(&entropy::source())?;
-        let mut why = "no managers are known".to_owned();
+        let key_and_csr = KeyAndCsr::generate(&entropy::source())?;
+        let mut reason = "no managers are known".to_owned();
         for peer in self.managers() {
-            match certify(&peer.addr, &self.tls, self.node_id(), &own).await {
+            match certify(&peer.addr, &self.tls, self.node_id(), &key_and_csr).await {
                 Ok((credentials, _)) => return Ok(credentials),
-                Err(error) => why = coffer_os::error_chain::chain(&error),
+                Err(error) => reason = coffer_os::error_chain::chain(&error),
             }
         }
-        Err(WorkerError::NoManager(why))
+        Err(WorkerError::NoManager(reason))
     }
 
     /// Returns whether this worker's certificate has the given role.
     fn is_certified(&self, role: Role) -> bool {
-        let wanted = match role {
+        let expected = match role {
             Role::Worker => leaf::Role::Worker,
             Role::Manager => leaf::Role::Manager,
         };
-        self.claim().is_ok_and(|claim| claim.role == wanted)
+        self.claim().is_ok_and(|claim| claim.role == expected)
     }
 }
 
 /// Returns the managers' IDs and addresses.
 pub fn peers(managers: &[ListedManager]) -> Vec<Peer> {
-    let peer = |one: &ListedManager| Peer { node_id: one.id.to_string(), addr: one.addr.clone() };
-    managers.iter().map(peer).collect()
+    let to_peer = |manager: &ListedManager| Peer { node_id: manager.id.to_string(), addr: manager.addr.clone() };
+    managers.iter().map(to_peer).collect()
 }
 
 /// Keeps refreshing the manager list while it differs from the one in the session, since some
@@ -436,18 +436,18 @@ pub async fn keep_managers(worker: &Worker) {
 
 /// Renews the certificate whenever a renewal is due or requested. Never returns.
 pub async fn keep_certificate(worker: &Worker) {
-    let draw = u32::from_le_bytes(entropy::random());
+    let jitter = u32::from_le_bytes(entropy::random());
     let seconds_left = || {
         let Ok(claim) = worker.claim() else { return 0 };
         // If the managers accept the certificate, it is valid, and this node's clock is behind.
         let earliest_secs = if worker.seen().through.is_some() { claim.not_before_secs } else { 0 };
         let now_secs = clock::now().secs().max(earliest_secs);
-        coffer_pki::renewal::due(&claim, draw, now_secs).saturating_sub(now_secs)
+        coffer_pki::renewal::due(&claim, jitter, now_secs).saturating_sub(now_secs)
     };
     loop {
-        let left = Duration::from_secs(seconds_left());
+        let remaining = Duration::from_secs(seconds_left());
         let request = worker.wants_renewal.notified();
-        if !left.is_zero() && timeout(left.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err() {
+        if !remaining.is_zero() && timeout(remaining.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err() {
             continue;
         }
         if let Err(error) = worker.renew().await {

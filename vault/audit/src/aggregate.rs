@@ -45,30 +45,30 @@ impl Aggregator {
         record: Record,
     ) -> Option<Record> {
         let Some(key) = key else { return Some(record) };
-        let lines = self.0.entry(key).or_insert_with(|| CallerRecords {
+        let caller = self.0.entry(key).or_insert_with(|| CallerRecords {
             single: 0,
             bucket: TokenBucket::new(RECORDS, now_secs),
             counted: BTreeMap::new(),
         });
         // If aggregated records are waiting, they get the rate limit's tokens before any new
         // individual record does.
-        let may_be_single = lines.single < SINGLE_MAX && lines.counted.is_empty();
-        if may_be_single && lines.bucket.has_tokens(now_secs) {
-            lines.single += 1;
-            lines.bucket.take(1);
+        let may_be_single = caller.single < SINGLE_MAX && caller.counted.is_empty();
+        if may_be_single && caller.bucket.has_tokens(now_secs) {
+            caller.single += 1;
+            caller.bucket.take(1);
             return Some(record);
         }
         let kind = (record.actor.call, record.outcome);
         // Calls that return keys are never merged into the catch-all record. There are only a few
         // kinds of such calls, so the number of records stays bounded.
-        let is_known = lines.counted.contains_key(&kind)
-            || lines.counted.len() < KINDS_MAX
+        let is_separate = caller.counted.contains_key(&kind)
+            || caller.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
         let kind =
-            if is_known { kind } else { (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0)) };
+            if is_separate { kind } else { (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0)) };
         let index = record.index;
         let address = record.actor.address;
-        let counted = lines.counted.entry(kind).or_insert_with(|| {
+        let counted = caller.counted.entry(kind).or_insert_with(|| {
             let mut counted = Record { touched: Vec::new(), request: None, times: 0, ..record };
             counted.actor.note = Note::NONE;
             (counted.actor.pid, counted.actor.call, counted.outcome) = (0, kind.0, kind.1);
@@ -84,24 +84,24 @@ impl Aggregator {
         None
     }
 
-    /// Returns the aggregated records that the rate limit allows, or all of them if `all` is set.
+    /// Returns the aggregated records that the rate limit allows, or all of them if `force` is set.
     /// Starts a new batch for every caller.
-    pub(super) fn take(&mut self, now_secs: u64, all: bool) -> Vec<Record> {
-        let mut taken = Vec::new();
-        for lines in self.0.values_mut() {
-            lines.single = 0;
-            if all || lines.bucket.has_tokens(now_secs) {
-                lines.bucket.take(lines.counted.len());
-                taken.extend(std::mem::take(&mut lines.counted).into_values());
+    pub(super) fn take(&mut self, now_secs: u64, force: bool) -> Vec<Record> {
+        let mut records = Vec::new();
+        for caller in self.0.values_mut() {
+            caller.single = 0;
+            if force || caller.bucket.has_tokens(now_secs) {
+                caller.bucket.take(caller.counted.len());
+                records.extend(std::mem::take(&mut caller.counted).into_values());
             }
         }
-        self.0.retain(|_, lines| !lines.counted.is_empty() || !lines.bucket.is_full(now_secs));
-        taken
+        self.0.retain(|_, caller| !caller.counted.is_empty() || !caller.bucket.is_full(now_secs));
+        records
     }
 
     /// Returns whether no aggregated records are pending.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.values().all(|lines| lines.counted.is_empty())
+        self.0.values().all(|caller| caller.counted.is_empty())
     }
 }
 
@@ -121,18 +121,18 @@ mod tests {
     #[test]
     fn call_flood_is_aggregated_without_losing_counts() {
         let mut aggregator = Aggregator::default();
-        let mut alone = |key| {
+        let mut count_admitted = |key| {
             let calls = (0..10_000).map(|count| record(200 + count % 100));
             calls.filter_map(|call| aggregator.admit(0, key, call)).count()
         };
-        assert_eq!(alone(Some(LimitKey::User(1000))), SINGLE_MAX);
-        assert_eq!(alone(Some(LimitKey::User(1001))), SINGLE_MAX, "each caller has its own limit");
-        assert_eq!(alone(None), 10_000, "root and replicated changes are never aggregated");
+        assert_eq!(count_admitted(Some(LimitKey::User(1000))), SINGLE_MAX);
+        assert_eq!(count_admitted(Some(LimitKey::User(1001))), SINGLE_MAX, "each caller has its own limit");
+        assert_eq!(count_admitted(None), 10_000, "root and replicated changes are never aggregated");
         let counted = aggregator.take(0, false);
         assert_eq!(counted.len(), 2 * (KINDS_MAX + 1));
-        let times: usize = counted.iter().map(|one| usize::try_from(one.times).unwrap()).sum();
+        let times: usize = counted.iter().map(|record| usize::try_from(record.times).unwrap()).sum();
         assert_eq!(times, 2 * (10_000 - SINGLE_MAX));
-        assert!(aggregator.is_empty() && counted.iter().all(|one| one.actor.pid == 0));
+        assert!(aggregator.is_empty() && counted.iter().all(|record| record.actor.pid == 0));
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
             aggregator
                 .take(0, false)
                 .iter()
-                .any(|one| one.actor.call == call && one.log() == Log::Reads)
+                .any(|record| record.actor.call == call && record.log() == Log::Reads)
         );
     }
 
@@ -167,7 +167,7 @@ mod tests {
             written.extend(counted);
         }
         assert!(written.len() < 13_000, "{}", written.len());
-        let times: u64 = written.iter().map(|one| u64::from(one.times)).sum();
+        let times: u64 = written.iter().map(|record| u64::from(record.times)).sum();
         assert_eq!(times, secs * 40, "every call is counted");
     }
 }

@@ -70,7 +70,7 @@ impl Links {
     fn follow(&mut self, number: u64, bytes: &[u8]) {
         // The oldest record cannot be checked, because its predecessor has been dropped.
         if self.head.number != 0
-            && Record::previous(bytes).is_some_and(|named| *named != self.head.digest)
+            && Record::previous(bytes).is_some_and(|digest| *digest != self.head.digest)
         {
             self.broken_at = number;
         }
@@ -89,10 +89,10 @@ impl Index {
     /// Adds a record to the index. A record written by a newer version is kept and counted, but not
     /// shown.
     fn add(&mut self, number: u64, record: Option<&Record>) {
-        let at = record.map(|record| record.at);
-        let at = at.or_else(|| Some(self.summaries.back()?.latest)).unwrap_or_default();
-        if !self.summaries.back().is_some_and(|summary| summary.has_room(at)) {
-            self.summaries.push_back(Summary::new(number, at));
+        let timestamp = record.map(|record| record.at);
+        let timestamp = timestamp.or_else(|| Some(self.summaries.back()?.latest)).unwrap_or_default();
+        if !self.summaries.back().is_some_and(|summary| summary.has_room(timestamp)) {
+            self.summaries.push_back(Summary::new(number, timestamp));
         }
         let summary =
             self.summaries.back_mut().expect("a summary was added above if there was none");
@@ -111,38 +111,38 @@ impl Index {
         let may_match = |summary: &&Summary| probe.may_match(summary);
         if is_backwards {
             let end = self.summaries.partition_point(|summary| summary.first <= from);
-            let found = self.summaries.range(..end).rfind(may_match)?;
-            return Some(found.first..=found.last.min(from));
+            let summary = self.summaries.range(..end).rfind(may_match)?;
+            return Some(summary.first..=summary.last.min(from));
         }
         let start = self.summaries.partition_point(|summary| summary.last < from);
-        let found = self.summaries.range(start..).find(may_match)?;
-        Some(found.first.max(from)..=found.last)
+        let summary = self.summaries.range(start..).find(may_match)?;
+        Some(summary.first.max(from)..=summary.last)
     }
 }
 
 impl Chain {
-    /// Opens the log, reading every file and passing each record to `show`.
+    /// Opens the log, reading every file and passing each record to `on_record`.
     pub(super) fn open(
-        place: log::LogLocation,
+        location: log::LogLocation,
         key: LogKey,
         fault: fn(&Fault),
         pulse: Pulse,
-        show: &mut dyn FnMut(&Record),
+        on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
         let entropy = Box::new(entropy::random::<32>);
-        let fault = Box::new(move |failed| fault(&failed));
+        let fault = Box::new(move |error| fault(&error));
         let mut index = Index::default();
-        let folder = Arc::clone(&place.folder);
+        let dir = Arc::clone(&location.folder);
         // Process one record at a time, because a full audit log is larger than everything else
         // read at startup.
         let mut visit = |position, bytes: &[u8]| {
             let record = Record::decode(number_at(position), bytes);
             index.links.follow(number_at(position), bytes);
             index.add(number_at(position), record.as_ref());
-            record.as_ref().inspect(|record| show(record));
+            record.as_ref().inspect(|record| on_record(record));
         };
         let (recovered, log) = log::open_with(
-            place,
+            location,
             key.clone(),
             OPTIONS,
             WriterHooks { entropy, fault, pulse },
@@ -151,7 +151,7 @@ impl Chain {
         index.drop_up_to(recovered.purged.map_or(0, number_at));
         let reader = log.reader();
         let renewal = log.renewal();
-        let chain = Arc::new(Self { index: Mutex::new(index), reader, folder, key, renewal });
+        let chain = Arc::new(Self { index: Mutex::new(index), reader, folder: dir, key, renewal });
         Ok(Writer { chain, log })
     }
 
@@ -171,8 +171,8 @@ impl Chain {
     }
 
     pub(super) fn records(&self, numbers: RangeInclusive<u64>) -> io::Result<Vec<Record>> {
-        let read = self.read(numbers)?.into_iter();
-        Ok(read.filter_map(|(number, bytes)| Record::decode(number, &bytes)).collect())
+        let entries = self.read(numbers)?.into_iter();
+        Ok(entries.filter_map(|(number, bytes)| Record::decode(number, &bytes)).collect())
     }
 
     /// Returns the next page of matching records.
@@ -183,10 +183,10 @@ impl Chain {
         let first_at = index.summaries.front().map(|summary| summary.earliest).unwrap_or_default();
         let mut page = Page::begin(span, (index.dropped + 1, first_at), index.links.head.number);
         drop(index);
-        let mut room = PAGE_BYTES;
+        let mut remaining_bytes = PAGE_BYTES;
         let end = if span.is_backwards { page.first } else { page.last };
         for _ in 0..PAGE_RUNS_MAX {
-            if page.is_at_end() || page.records.len() >= span.limit || room == 0 {
+            if page.is_at_end() || page.records.len() >= span.limit || remaining_bytes == 0 {
                 break;
             }
             let index = self.index.lock();
@@ -209,13 +209,13 @@ impl Chain {
             }
             let mut entries = entries.into_iter();
             while page.records.len() < span.limit
-                && room > 0
+                && remaining_bytes > 0
                 && let Some((number, bytes)) = entries.next()
             {
                 page.pass(span, number);
                 let record = Record::decode(number, &bytes);
                 let record = record.filter(|record| matcher.matches(record.at, record.terms()));
-                room = room.saturating_sub(record.as_ref().map_or(0, |_| bytes.len()));
+                remaining_bytes = remaining_bytes.saturating_sub(record.as_ref().map_or(0, |_| bytes.len()));
                 page.records.extend(record);
             }
         }
@@ -246,49 +246,49 @@ impl Chain {
             let Links { head, broken_at } = index.links;
             drop(index);
             let is_kept = |number| (first..=head.number).contains(&number);
-            let read = |number| is_kept(number).then(|| self.read(number..=number)).transpose();
-            let oldest = read(first)?.unwrap_or_default();
-            let found = read(earlier)?.unwrap_or_default();
+            let read_entry = |number| is_kept(number).then(|| self.read(number..=number)).transpose();
+            let oldest = read_entry(first)?.unwrap_or_default();
+            let entries = read_entry(earlier)?.unwrap_or_default();
             if self.index.lock().dropped >= first {
                 continue;
             }
             let oldest = oldest.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
             let first_at = oldest.map_or(Timestamp::from_nanos(u64::MAX), |record| record.at);
-            let found = found.first().map(|(number, bytes)| head_of(*number, bytes));
+            let earlier_head = entries.first().map(|(number, bytes)| head_of(*number, bytes));
             let broken_at = if broken_at > first { broken_at } else { 0 };
             return Ok(Report {
                 chain: audit::Chain { first, first_at, head, broken_at },
-                earlier: found.unwrap_or(Head { number: earlier, digest: [0; 32] }),
+                earlier: earlier_head.unwrap_or(Head { number: earlier, digest: [0; 32] }),
             });
         }
     }
 
     /// Rereads all files, so that the next report reflects what is on disk now. Stops early if
-    /// `is_wanted` returns false.
-    pub fn verify(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), LogError> {
-        let read = || {
+    /// `should_continue` returns false.
+    pub fn verify(&self, should_continue: &dyn Fn() -> bool) -> Result<(), LogError> {
+        let read_links = || {
             let mut links = Links::default();
             let last = self.last();
-            self.read_all(&mut |number, bytes| links.follow(number, bytes), is_wanted)?;
-            let is_whole = links.head.number >= last || self.index.lock().dropped >= last;
-            is_whole
+            self.read_all(&mut |number, bytes| links.follow(number, bytes), should_continue)?;
+            let is_complete = links.head.number >= last || self.index.lock().dropped >= last;
+            is_complete
                 .then_some(links)
                 .ok_or_else(|| LogError::NewestMissing { file: format!("record {last}") })
         };
         // Retry once, because a file that is dropped during the read looks corrupt.
-        let links = read().or_else(|_| read())?;
-        let known = &mut self.index.lock().links.broken_at;
-        *known = links.broken_at.max(*known);
+        let links = read_links().or_else(|_| read_links())?;
+        let broken_at = &mut self.index.lock().links.broken_at;
+        *broken_at = links.broken_at.max(*broken_at);
         Ok(())
     }
 
     pub(super) fn read_all(
         &self,
         visit: &mut dyn FnMut(u64, &[u8]),
-        is_wanted: &dyn Fn() -> bool,
+        should_continue: &dyn Fn() -> bool,
     ) -> Result<(), LogError> {
         let mut visit = |position, bytes: &[u8]| visit(number_at(position), bytes);
-        log::read_all(self.folder.as_ref(), &self.key, &mut visit, is_wanted).map(drop)
+        log::read_all(self.folder.as_ref(), &self.key, &mut visit, should_continue).map(drop)
     }
 }
 
@@ -298,8 +298,8 @@ impl Writer {
         if records.is_empty() {
             return;
         }
-        let before = self.chain.index.lock().links.head;
-        let mut head = before;
+        let old_head = self.chain.index.lock().links.head;
+        let mut head = old_head;
         let mut entries = Vec::new();
         let mut bytes = 0;
         for record in records {
@@ -314,7 +314,7 @@ impl Writer {
         if self.store(entries) {
             let mut index = self.chain.index.lock();
             index.links.head = head;
-            (before.number + 1..)
+            (old_head.number + 1..)
                 .zip(records)
                 .for_each(|(number, record)| index.add(number, Some(record)));
         }

@@ -51,20 +51,20 @@ impl AuditDirectory {
     pub(super) fn is_large(&self) -> Result<bool, LogError> {
         let names = self.names()?;
         let mut files = names.len();
-        for folder in names.iter().filter_map(|name| name.strip_suffix(".mark")) {
-            let names = self.place.folder.folder(folder).and_then(|folder| folder.names());
+        for dir_name in names.iter().filter_map(|name| name.strip_suffix(".mark")) {
+            let names = self.place.folder.folder(dir_name).and_then(|dir| dir.names());
             files += names.map_err(failed("listing"))?.len();
         }
         Ok(files > FILES_AWAITED_MAX)
     }
 
-    /// Opens a log, passing each of its records to `show`.
-    pub(super) fn open(&self, log: Log, show: &mut dyn FnMut(&Record)) -> Result<Writer, LogError> {
+    /// Opens a log, passing each of its records to `on_record`.
+    pub(super) fn open(&self, log: Log, on_record: &mut dyn FnMut(&Record)) -> Result<Writer, LogError> {
         if log != Log::Changes {
-            return self.open_folder(log, log.name(), show);
+            return self.open_folder(log, log.name(), on_record);
         }
         let pulse = log.of(&self.pulses).clone();
-        Chain::open(self.place.clone(), self.key.clone(), self.fault, pulse, show)
+        Chain::open(self.place.clone(), self.key.clone(), self.fault, pulse, on_record)
     }
 
     pub(super) fn has_rescued(&self, log: Log) -> Result<bool, LogError> {
@@ -74,27 +74,27 @@ impl AuditDirectory {
     pub(super) fn open_rescued(
         &self,
         log: Log,
-        show: &mut dyn FnMut(&Record),
+        on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
-        self.open_folder(log, log.rescued_name(), show)
+        self.open_folder(log, log.rescued_name(), on_record)
     }
 
     fn open_folder(
         &self,
         log: Log,
         name: &str,
-        show: &mut dyn FnMut(&Record),
+        on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
         let mark =
             MarkFile { folder: Arc::clone(&self.place.folder), name: format!("{name}.mark") };
-        let place = LogLocation {
+        let location = LogLocation {
             folder: self.place.folder.folder(name).map_err(failed("opening"))?,
             mark,
         };
         let context = [&self.key.context, name.as_bytes()].concat();
         let key = LogKey { context, ..self.key.clone() };
         let pulse = log.of(&self.pulses).clone();
-        Chain::open(place, key, self.fault, pulse, show)
+        Chain::open(location, key, self.fault, pulse, on_record)
     }
 }
 

@@ -98,15 +98,15 @@ pub(super) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     pub(super) fn of(filter: &'a Filter) -> Self {
-        let who = filter.who.iter().flat_map(|who| {
-            let user = if who == "root" { Some(0) } else { who.parse().ok() };
-            [Some(Term::Who(who)), user.map(Term::User), who.parse().ok().map(Term::Address)]
+        let callers = filter.who.iter().flat_map(|caller| {
+            let user = if caller == "root" { Some(0) } else { caller.parse().ok() };
+            [Some(Term::Who(caller)), user.map(Term::User), caller.parse().ok().map(Term::Address)]
         });
         let mut clauses: Vec<Vec<Term<'_>>> = vec![
             filter.objects.iter().copied().map(Term::Object).collect(),
             filter.removed.iter().map(|text| Term::Removed(text, false)).collect(),
             filter.removed.iter().map(|text| Term::Removed(text, true)).collect(),
-            who.flatten().collect(),
+            callers.flatten().collect(),
             filter.calls.iter().copied().map(Term::Call).collect(),
             filter.is_refused.then_some(Term::Refused).into_iter().collect(),
         ];
@@ -121,11 +121,11 @@ impl<'a> Matcher<'a> {
 
     pub(super) fn matches<'b>(
         &self,
-        at: Timestamp,
+        timestamp: Timestamp,
         terms: impl Iterator<Item = Term<'b>> + Clone,
     ) -> bool {
         let is_met = |clause: &Vec<Term<'_>>| terms.clone().any(|term| clause.contains(&term));
-        self.overlaps(at, at) && self.clauses.iter().all(is_met)
+        self.overlaps(timestamp, timestamp) && self.clauses.iter().all(is_met)
     }
 }
 
@@ -133,7 +133,7 @@ impl Record {
     pub(super) fn terms(&self) -> impl Iterator<Item = Term<'_>> + Clone {
         let actor = &self.actor;
         let identity = self.attribution.identity.as_str();
-        let own = [
+        let call_terms = [
             (!identity.is_empty()).then_some(Term::Who(identity)),
             actor.client.as_deref().map(|client| Term::Who(client.name())),
             (!self.has_no_caller()).then_some(Term::User(actor.uid)),
@@ -142,9 +142,9 @@ impl Record {
             (actor.call != 0 || self.has_no_caller()).then_some(Term::Call(actor.call)),
             (self.outcome != 0).then_some(Term::Refused),
         ];
-        let removed = self.removed.iter().flat_map(|one| [one.id.as_str(), one.name.as_str()]);
-        let removed = removed.flat_map(|text| [false, true].map(|half| Term::Removed(text, half)));
+        let removed = self.removed.iter().flat_map(|object| [object.id.as_str(), object.name.as_str()]);
+        let removed = removed.flat_map(|text| [false, true].map(|flag| Term::Removed(text, flag)));
         let objects = self.touched.iter().copied().map(Term::Object);
-        objects.chain(own.into_iter().flatten()).chain(removed)
+        objects.chain(call_terms.into_iter().flatten()).chain(removed)
     }
 }

@@ -128,7 +128,7 @@ impl Audit {
     /// in the background. Until that finishes, new records are queued in memory, and readers and
     /// snapshots block.
     pub fn open(
-        place: log::LogLocation,
+        location: log::LogLocation,
         key: &LogKey,
         settings: Settings,
         fault: fn(&Fault),
@@ -137,38 +137,38 @@ impl Audit {
             // The writer needs a real thread, and the simulation does not test auditing.
             return Ok(Self::none());
         }
-        let home = AuditDirectory { place, key: key.clone(), fault, pulses: Default::default() };
-        let is_large = home.is_large()?;
-        Self::start(home, settings, is_large.then_some(|| ()))
+        let directory = AuditDirectory { place: location, key: key.clone(), fault, pulses: Default::default() };
+        let is_large = directory.is_large()?;
+        Self::start(directory, settings, is_large.then_some(|| ()))
     }
 
     /// Starts the writer thread. If `in_background` is set, the thread calls it and then loads the
     /// files itself.
     fn start(
-        home: AuditDirectory,
+        directory: AuditDirectory,
         settings: Settings,
         in_background: Option<impl FnOnce() + Send + 'static>,
     ) -> Result<Self, LogError> {
-        let waiting = Arc::<RecordQueue>::default();
-        let opened = Arc::<FilesCell>::default();
-        let pulses = home.pulses.clone();
+        let queue = Arc::<RecordQueue>::default();
+        let files_cell = Arc::<FilesCell>::default();
+        let pulses = directory.pulses.clone();
         let keep_secs = settings.keep_secs;
-        let running = WriterGuard { waiting: Arc::clone(&waiting), opened: Arc::clone(&opened) };
+        let guard = WriterGuard { waiting: Arc::clone(&queue), opened: Arc::clone(&files_cell) };
         let builder = std::thread::Builder::new().name("audit".into());
-        let spawned = if let Some(first) = in_background {
+        let spawned = if let Some(before_load) = in_background {
             builder.spawn(move || {
-                first();
-                match WriterThread::open(home, settings, running) {
+                before_load();
+                match WriterThread::open(directory, settings, guard) {
                     Ok(writer_loop) => writer_loop.run(),
                     Err(error) => fail_stop::after_audit_unreadable(&error),
                 }
             })
         } else {
-            let writer_loop = WriterThread::open(home, settings, running)?;
+            let writer_loop = WriterThread::open(directory, settings, guard)?;
             builder.spawn(move || writer_loop.run())
         };
         let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
-        Ok(Self(Some(Arc::new(Shared { waiting, thread, opened, pulses, keep_secs }))))
+        Ok(Self(Some(Arc::new(Shared { waiting: queue, thread, opened: files_cell, pulses, keep_secs }))))
     }
 
     /// Sets the time against which the age of records is measured. The local clock is never used
@@ -195,7 +195,7 @@ impl Audit {
         self.files()
             .iter()
             .flat_map(|files| &files.sinks.all)
-            .for_each(|one| one.set_checkpoint(checkpoint));
+            .for_each(|sink| sink.set_checkpoint(checkpoint));
     }
 
     /// Returns the retention period in seconds.
@@ -236,9 +236,9 @@ impl Audit {
     /// skipped.
     pub fn record_applied(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
-        let key = |record: &Record| (record.outcome != 0).then(|| limit_key_for(record)).flatten();
+        let key_for = |record: &Record| (record.outcome != 0).then(|| limit_key_for(record)).flatten();
         let records = records.into_iter().flat_map(Record::split);
-        shared.push(records.map(|record| RecordedCall { key: key(&record), record }));
+        shared.push(records.map(|record| RecordedCall { key: key_for(&record), record }));
     }
 
     /// Returns the status code to record for an outcome.
@@ -252,9 +252,9 @@ impl Audit {
     }
 
     /// Records a call that did not go through the Raft log.
-    pub fn called(&self, called: RecordedCall) {
+    pub fn called(&self, call: RecordedCall) {
         if let Some(shared) = &self.0 {
-            shared.push([called]);
+            shared.push([call]);
         }
     }
 
@@ -288,18 +288,18 @@ impl Audit {
     }
 
     /// Returns the issued certificates found in the retained records, by number. Stops early if
-    /// `is_wanted` returns false.
+    /// `should_continue` returns false.
     pub fn issued(
         &self,
-        is_wanted: &dyn Fn() -> bool,
+        should_continue: &dyn Fn() -> bool,
     ) -> Result<BTreeMap<u64, Arc<Issued>>, LogError> {
         let mut issued = BTreeMap::new();
         let Some(chain) = self.chain(Log::Changes) else { return Ok(issued) };
         let mut visit = |number, bytes: &[u8]| {
-            let given = Record::decode(number, bytes).into_iter().flat_map(|record| record.issued);
-            issued.extend(given.map(|one| (one.number, one)));
+            let certificates = Record::decode(number, bytes).into_iter().flat_map(|record| record.issued);
+            issued.extend(certificates.map(|certificate| (certificate.number, certificate)));
         };
-        chain.read_all(&mut visit, is_wanted)?;
+        chain.read_all(&mut visit, should_continue)?;
         Ok(issued)
     }
 }

@@ -66,15 +66,15 @@ impl RecordQueue {
         calls: impl IntoIterator<Item = RecordedCall>,
     ) -> Result<(), QueueClosed> {
         let mut pending = self.pending.lock();
-        self.room.wait_while(&mut pending, |p| {
-            p.records.len() + p.early.len() >= QUEUE_MAX && !p.has_ended
+        self.room.wait_while(&mut pending, |state| {
+            state.records.len() + state.early.len() >= QUEUE_MAX && !state.has_ended
         });
         if pending.has_ended {
             return Err(QueueClosed);
         }
         let was_idle = pending.is_idle();
         let now_secs = clock::now().secs();
-        calls.into_iter().for_each(|called| pending.take(now_secs, called));
+        calls.into_iter().for_each(|call| pending.take(now_secs, call));
         if was_idle && !pending.is_idle() || pending.is_urgent() {
             self.work.notify_one();
         }
@@ -120,25 +120,25 @@ impl RecordQueue {
         let mut pending = self.pending.lock();
         pending.exported = Some(exported);
         let now_secs = clock::now().secs();
-        for called in std::mem::take(&mut pending.early) {
-            pending.take(now_secs, called);
+        for call in std::mem::take(&mut pending.early) {
+            pending.take(now_secs, call);
         }
         self.room.notify_all();
     }
 
     /// Waits for work, gives a batch time to accumulate, and returns it.
     pub(super) fn next_round(&self, idle_max: Duration) -> (Vec<Record>, Vec<Flush>, bool) {
-        let Self { pending, work, room, trusted_secs: _ } = self;
+        let Self { pending, work, room: has_space, trusted_secs: _ } = self;
         let mut pending = pending.lock();
-        work.wait_while_for(&mut pending, |p| p.is_idle(), idle_max);
-        work.wait_while_for(&mut pending, |p| !p.is_urgent(), FLUSH_INTERVAL);
-        let all = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
+        work.wait_while_for(&mut pending, |state| state.is_idle(), idle_max);
+        work.wait_while_for(&mut pending, |state| !state.is_urgent(), FLUSH_INTERVAL);
+        let force = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
         // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
         // each reallocation.
-        let next = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
-        let mut records = std::mem::replace(&mut pending.records, next);
+        let buffer = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
+        let mut records = std::mem::replace(&mut pending.records, buffer);
         let now_secs = clock::now().secs();
-        records.extend(pending.aggregator.take(now_secs, all));
+        records.extend(pending.aggregator.take(now_secs, force));
         let flushes = std::mem::take(&mut pending.flushes);
         let is_ending = pending.is_ending;
         records.extend(pending.repeats.take_closed(now_secs, is_ending));
@@ -146,7 +146,7 @@ impl RecordQueue {
             records.extend(pending.repeats.take_early(now_secs));
         }
         drop(pending);
-        room.notify_all();
+        has_space.notify_all();
         (records, flushes, is_ending)
     }
 

@@ -77,16 +77,16 @@ impl RemovedObject {
 
 impl Record {
     /// Creates a record of a single successful call that touched no objects.
-    pub fn new(at: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
+    pub fn new(timestamp: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
         let mut attribution = attribution.unwrap_or_default();
-        let of_state = std::mem::take(&mut attribution.note);
+        let note = std::mem::take(&mut attribution.note);
         if actor.note.as_str().is_empty() {
-            actor.note = of_state;
+            actor.note = note;
         }
         let (touched, versions, issued, removed) = Default::default();
         Self {
             number: 0,
-            at,
+            at: timestamp,
             actor,
             attribution,
             touched,
@@ -101,8 +101,8 @@ impl Record {
     }
 
     /// Creates a notice about the audit log itself.
-    pub(super) fn notice(at: Timestamp, detail: String) -> Self {
-        Self::new(at, Actor::CLUSTER, Some(Attribution { detail, ..Attribution::default() }))
+    pub(super) fn notice(timestamp: Timestamp, detail: String) -> Self {
+        Self::new(timestamp, Actor::CLUSTER, Some(Attribution { detail, ..Attribution::default() }))
     }
 
     /// Returns whether this is a notice that older records were dropped.
@@ -146,7 +146,7 @@ impl Record {
             return Log::Calls;
         }
         let call = Call::from_number(self.actor.call);
-        let gives_keys =
+        let returns_keys =
             matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::KvGet | Call::AccessLogout))
@@ -158,7 +158,7 @@ impl Record {
         match self.index {
             _ if self.has_no_caller() => Log::Changes,
             // Outside the Raft log, only the counts of repeated reads have versions.
-            0 if gives_keys || !self.versions.is_empty() => Log::Reads,
+            0 if returns_keys || !self.versions.is_empty() => Log::Reads,
             0 => Log::Calls,
             _ if is_read() || self.changes_consul_keys() => Log::Reads,
             _ => Log::Changes,
@@ -177,23 +177,23 @@ impl Record {
     pub(super) fn split(mut self) -> Vec<Self> {
         // Keys are deleted by name or prefix, so their IDs are not in the command.
         if self.changes_consul_keys() {
-            self.touched.extend(self.removed.iter().map(|one| one.id));
+            self.touched.extend(self.removed.iter().map(|object| object.id));
         }
-        let longest = self.removed.iter().map(|one| one.name.len()).fold(1, usize::max);
-        let most = (NAMES_BYTES_MAX / longest).clamp(1, OBJECTS_MAX);
-        if self.outcome != 0 || self.touched.len() <= most {
+        let longest_name = self.removed.iter().map(|object| object.name.len()).fold(1, usize::max);
+        let chunk_size = (NAMES_BYTES_MAX / longest_name).clamp(1, OBJECTS_MAX);
+        if self.outcome != 0 || self.touched.len() <= chunk_size {
             return vec![self];
         }
         let touched = std::mem::take(&mut self.touched);
         let versions = std::mem::take(&mut self.versions);
-        let mut versions = versions.chunks(most);
-        let mut removed: BTreeMap<_, _> = self.removed.drain(..).map(|one| (one.id, one)).collect();
-        let part = |some: &[ObjectId]| {
+        let mut versions = versions.chunks(chunk_size);
+        let mut removed: BTreeMap<_, _> = self.removed.drain(..).map(|object| (object.id, object)).collect();
+        let to_record = |ids: &[ObjectId]| {
             let versions = versions.next().unwrap_or_default().to_vec();
-            let removed = some.iter().filter_map(|id| removed.remove(id)).collect();
-            Self { touched: some.to_vec(), versions, removed, ..self.clone() }
+            let removed = ids.iter().filter_map(|id| removed.remove(id)).collect();
+            Self { touched: ids.to_vec(), versions, removed, ..self.clone() }
         };
-        touched.chunks(most).map(part).collect()
+        touched.chunks(chunk_size).map(to_record).collect()
     }
 
     /// Truncates the object lists to the per-record limit, which is much lower for a rejected
@@ -204,7 +204,7 @@ impl Record {
         self.touched.shrink_to_fit();
         self.versions.truncate(self.touched.len());
         self.versions.shrink_to_fit();
-        self.removed.retain(|one| KINDS.contains(&one.kind));
+        self.removed.retain(|object| KINDS.contains(&object.kind));
         self.removed.truncate(OBJECTS_MAX);
         self
     }
@@ -244,7 +244,7 @@ impl Record {
         put_text(&mut bytes, self.actor.note.as_str());
         put_count(&mut bytes, self.removed.len());
         for RemovedObject { kind, id, name } in &self.removed {
-            bytes.extend((0..).zip(KINDS).find(|(_, known)| known == kind).map(|(place, _)| place));
+            bytes.extend((0..).zip(KINDS).find(|(_, candidate)| candidate == kind).map(|(index, _)| index));
             bytes.extend_from_slice(id.as_bytes());
             put_text(&mut bytes, name);
         }
@@ -257,7 +257,7 @@ impl Record {
 
     /// Returns a remote caller's address, or an empty string.
     pub fn address(&self) -> String {
-        self.actor.address.map_or_else(String::new, |one| one.to_string())
+        self.actor.address.map_or_else(String::new, |address| address.to_string())
     }
 
     /// Returns the previous record's digest, as stored in an encoded record.
@@ -270,8 +270,8 @@ impl Record {
         let rest = &mut bytes;
         take(rest).filter(|version| *version == [VERSION])?;
         take::<32>(rest)?;
-        let at = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
-        let mut record = Self { number, ..Self::new(at, Actor::CLUSTER, None) };
+        let timestamp = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
+        let mut record = Self { number, ..Self::new(timestamp, Actor::CLUSTER, None) };
         record.actor.uid = u32::from_le_bytes(take(rest)?);
         record.actor.pid = u32::from_le_bytes(take(rest)?);
         record.actor.call = u16::from_le_bytes(take(rest)?);
@@ -349,8 +349,8 @@ fn take_id(bytes: &mut &[u8]) -> Option<ObjectId> {
 }
 
 fn take_removed(bytes: &mut &[u8]) -> Option<RemovedObject> {
-    let [place] = take(bytes)?;
-    let kind = *KINDS.get(usize::from(place))?;
+    let [index] = take(bytes)?;
+    let kind = *KINDS.get(usize::from(index))?;
     Some(RemovedObject { kind, id: take_id(bytes)?, name: take_text(bytes)?.to_owned() })
 }
 
@@ -371,7 +371,7 @@ mod tests {
         let parts = Record { removed: removed.collect(), touched, ..empty }.split();
         assert_eq!(parts.len(), 2);
         for part in parts {
-            assert!(part.removed.iter().map(|one| one.id).eq(part.touched));
+            assert!(part.removed.iter().map(|object| object.id).eq(part.touched));
         }
     }
 
@@ -415,7 +415,7 @@ mod tests {
             let bytes = record.encode(&[5; 32]);
             assert_eq!(Record::previous(&bytes), Some(&[5; 32]));
             assert_eq!(Record::decode(7, &bytes), Some(record));
-            assert!((0..bytes.len()).all(|cut| Record::decode(7, &bytes[..cut]).is_none()));
+            assert!((0..bytes.len()).all(|length| Record::decode(7, &bytes[..length]).is_none()));
         }
     }
 }

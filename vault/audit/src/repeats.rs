@@ -42,7 +42,7 @@ pub struct ReadKey {
 
 impl ReadKey {
     pub fn new(actor: &Actor, identity: Option<ObjectId>, versions: Vec<(ObjectId, u32)>) -> Self {
-        let client = actor.client.as_ref().map(|it| (it.name().to_owned(), it.serial().to_vec()));
+        let client = actor.client.as_ref().map(|client| (client.name().to_owned(), client.serial().to_vec()));
         let login_user = actor.login_user.clone();
         Self { versions, call: actor.call, identity, uid: actor.uid, login_user, client }
     }
@@ -98,18 +98,18 @@ impl Repeats {
         allowance: Option<ReadAllowance>,
         now_secs: u64,
     ) -> Option<Record> {
-        let is_low = allowance.is_some_and(|it| it.left < u64::from(READS.burst / 2));
+        let is_low = allowance.is_some_and(|allowance| allowance.left < u64::from(READS.burst / 2));
         let length_secs = if is_low { LONG_WINDOW_SECS } else { WINDOW_SECS };
         if let Some(window) = self.windows.get_mut(&key) {
             (window.opened_at_secs, window.length_secs) = (now_secs, length_secs);
             return window.counted.take().map(|record| *record);
         }
-        let caller = allowance.map(|it| it.caller);
+        let caller = allowance.map(|allowance| allowance.caller);
         let added = key.versions.len();
-        let own = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
-        if added > 0 && own <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX {
+        let caller_total = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
+        if added > 0 && caller_total <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX {
             self.versions += added;
-            self.versions_by_caller.insert(caller, own);
+            self.versions_by_caller.insert(caller, caller_total);
             let window = Window { caller, opened_at_secs: now_secs, length_secs, counted: None };
             self.windows.insert(key, window);
         }
@@ -124,7 +124,7 @@ impl Repeats {
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
     ) -> bool {
-        let Some(window) = self.windows.get_mut(key).filter(|it| it.is_open(now.secs())) else {
+        let Some(window) = self.windows.get_mut(key).filter(|window| window.is_open(now.secs())) else {
             return false;
         };
         let counted = window.counted.get_or_insert_with(|| {
@@ -145,33 +145,33 @@ impl Repeats {
     }
 
     /// Removes the windows that have closed, or all of them, and returns their counts.
-    pub(super) fn take_closed(&mut self, now_secs: u64, all: bool) -> Vec<Record> {
-        let mut taken = Vec::new();
-        if std::mem::replace(&mut self.swept_at_secs, now_secs) == now_secs && !all {
-            return taken;
+    pub(super) fn take_closed(&mut self, now_secs: u64, force: bool) -> Vec<Record> {
+        let mut records = Vec::new();
+        if std::mem::replace(&mut self.swept_at_secs, now_secs) == now_secs && !force {
+            return records;
         }
-        for (key, window) in self.windows.extract_if(.., |_, it| all || !it.is_open(now_secs)) {
+        for (key, window) in self.windows.extract_if(.., |_, window| force || !window.is_open(now_secs)) {
             self.versions -= key.versions.len();
             self.versions_by_caller
                 .entry(window.caller)
-                .and_modify(|own| *own -= key.versions.len());
-            taken.extend(window.counted.map(|record| *record));
+                .and_modify(|total| *total -= key.versions.len());
+            records.extend(window.counted.map(|record| *record));
         }
-        self.versions_by_caller.retain(|_, own| *own > 0);
-        taken
+        self.versions_by_caller.retain(|_, total| *total > 0);
+        records
     }
 
     /// Returns as many counts of open windows as the rate limit allows.
     pub(super) fn take_early(&mut self, now_secs: u64) -> Vec<Record> {
         let mut counts = self.windows.values_mut().filter_map(|window| window.counted.take());
-        let mut taken = Vec::new();
+        let mut records = Vec::new();
         while self.early.has_tokens(now_secs)
             && let Some(record) = counts.next()
         {
             self.early.take(record.touched.len());
-            taken.push(*record);
+            records.push(*record);
         }
-        taken
+        records
     }
 
     pub(super) fn is_empty(&self) -> bool {

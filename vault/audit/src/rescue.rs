@@ -96,13 +96,13 @@ fn in_parts(
 }
 
 impl Rescue {
-    pub(super) fn open(home: &AuditDirectory, log: Log, max_bytes: u64) -> Result<Self, LogError> {
-        let writer = home.open_rescued(log, &mut |_| {})?;
+    pub(super) fn open(audit_dir: &AuditDirectory, log: Log, max_bytes: u64) -> Result<Self, LogError> {
+        let writer = audit_dir.open_rescued(log, &mut |_| {})?;
         let mut used = BTreeMap::<_, Usage>::new();
         let mut newest = None;
         // Count in a separate pass, because opening the log also visits dropped records.
-        for part in in_parts(&writer.chain, writer.chain.numbers()) {
-            for record in part.map_err(super::files::failed("reading"))? {
+        for chunk in in_parts(&writer.chain, writer.chain.numbers()) {
+            for record in chunk.map_err(super::files::failed("reading"))? {
                 used.entry(caller_of(&record)).or_default().add(&record);
                 newest = Some(record);
             }
@@ -113,8 +113,8 @@ impl Rescue {
     /// Copies the records whose callers have not used up their share.
     pub(super) fn save(&mut self, from: &Chain, numbers: RangeInclusive<u64>) -> io::Result<()> {
         let first = self.first_unsaved(from, numbers.clone())?;
-        for part in in_parts(from, first..=*numbers.end()) {
-            let mut records = part?;
+        for chunk in in_parts(from, first..=*numbers.end()) {
+            let mut records = chunk?;
             // Skip the notices about dropped records. A flood produces many of them, and the number
             // of the log's first record already shows what was dropped.
             records.retain(|record| !record.is_drop_notice() && self.charge(record));
@@ -131,19 +131,19 @@ impl Rescue {
 
     /// Charges a record to its caller. Returns false if the caller's share is used up.
     fn charge(&mut self, record: &Record) -> bool {
-        let used = self.used.entry(caller_of(record)).or_default();
-        let fits = used.bytes < self.room / CALLER_SHARE;
-        if fits {
-            used.add(record);
+        let usage = self.used.entry(caller_of(record)).or_default();
+        let has_capacity = usage.bytes < self.room / CALLER_SHARE;
+        if has_capacity {
+            usage.add(record);
         }
-        fits
+        has_capacity
     }
 
     fn first_unsaved(&mut self, from: &Chain, numbers: RangeInclusive<u64>) -> io::Result<u64> {
         let Some(newest) = self.newest.take() else { return Ok(*numbers.start()) };
-        let is_newest = |one: &Record| Record { number: newest.number, ..one.clone() } == newest;
-        for part in in_parts(from, numbers.clone()) {
-            if let Some(original) = part?.into_iter().find(is_newest) {
+        let is_newest = |record: &Record| Record { number: newest.number, ..record.clone() } == newest;
+        for chunk in in_parts(from, numbers.clone()) {
+            if let Some(original) = chunk?.into_iter().find(is_newest) {
                 return Ok(original.number + 1);
             }
         }
@@ -153,17 +153,17 @@ impl Rescue {
     /// Drops records that have expired or no longer fit, and credits the space back to their
     /// callers.
     pub(super) fn expire(&mut self, oldest_secs: u64) -> io::Result<()> {
-        let (first, old) = self.writer.older_than(oldest_secs).into_inner();
-        let last = old.max(*self.writer.beyond(self.room).end());
+        let (first, last_expired) = self.writer.older_than(oldest_secs).into_inner();
+        let last = last_expired.max(*self.writer.beyond(self.room).end());
         if first > last {
             return Ok(());
         }
-        for part in in_parts(&self.writer.chain, first..=last) {
-            for record in part? {
+        for chunk in in_parts(&self.writer.chain, first..=last) {
+            for record in chunk? {
                 self.used.entry(caller_of(&record)).or_default().remove_one();
             }
         }
-        self.used.retain(|_, used| used.records > 0);
+        self.used.retain(|_, usage| usage.records > 0);
         self.writer.drop_up_to(last);
         Ok(())
     }

@@ -111,9 +111,9 @@ struct OpenBuffer {
 impl OpenDetails {
     /// Creates the details of a permitted open of a secret version in a task's files. The process
     /// is left unidentified.
-    pub fn new(task: TaskId, service: ServiceId, held: HeldVersion) -> Self {
-        let object = held.object.to_string();
-        let version = held.version.into();
+    pub fn new(task: TaskId, service: ServiceId, version: HeldVersion) -> Self {
+        let object = version.object.to_string();
+        let version = version.version.into();
         let (program, reader, gap) = Default::default();
         let service = Some(service);
         let pid = 0;
@@ -128,39 +128,39 @@ impl OpenDetails {
 }
 
 impl OpenBuffer {
-    fn count(&mut self, at: Timestamp, mut what: OpenDetails, opens: u64) {
-        let lines = self.lines.entry(what.task).or_default();
-        if !self.counted.contains_key(&what) && *lines >= TASK_LINES {
-            what.pid = 0;
-            if !self.counted.contains_key(&what) && *lines >= 2 * TASK_LINES {
-                what = what.without_process();
+    fn count(&mut self, timestamp: Timestamp, mut details: OpenDetails, opens: u64) {
+        let lines = self.lines.entry(details.task).or_default();
+        if !self.counted.contains_key(&details) && *lines >= TASK_LINES {
+            details.pid = 0;
+            if !self.counted.contains_key(&details) && *lines >= 2 * TASK_LINES {
+                details = details.without_process();
             }
         }
-        if !self.counted.contains_key(&what) {
-            let id = what.service.map_or_else(|| what.task.object(), ServiceId::object);
-            let service = self.services.entry(id).or_insert_with(|| ServiceLines::new(at.secs()));
-            let task = what.service.map_or(what.task, |_| ObjectId::LEAST.into());
-            if !service.admit_or_hold(at, OpenDetails { task, ..what.clone() }, opens) {
+        if !self.counted.contains_key(&details) {
+            let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
+            let service = self.services.entry(id).or_insert_with(|| ServiceLines::new(timestamp.secs()));
+            let task = details.service.map_or(details.task, |_| ObjectId::LEAST.into());
+            if !service.admit_or_hold(timestamp, OpenDetails { task, ..details.clone() }, opens) {
                 return;
             }
             *lines += 1;
         }
-        let (_, times) = self.counted.entry(what).or_insert((at, 0));
+        let (_, times) = self.counted.entry(details).or_insert((timestamp, 0));
         *times += opens;
     }
 
     /// Returns the records that are ready to be written, oldest first.
     fn take(&mut self, now_secs: u64) -> Vec<(OpenDetails, (Timestamp, u64))> {
         self.lines.clear();
-        let mut taken: Vec<_> = std::mem::take(&mut self.counted).into_iter().collect();
+        let mut records: Vec<_> = std::mem::take(&mut self.counted).into_iter().collect();
         self.services.retain(|_, service| {
             if self.is_ending || service.may_release(now_secs) {
-                taken.extend(service.release());
+                records.extend(service.release());
             }
             !service.can_be_forgotten(now_secs)
         });
-        taken.sort_by_key(|(_, (at, _))| *at);
-        taken
+        records.sort_by_key(|(_, (timestamp, _))| *timestamp);
+        records
     }
 
     /// Returns whether nothing is queued or held back.
@@ -179,11 +179,11 @@ pub fn program_of(pid: u32) -> String {
 /// Truncates a program's path and replaces control characters, to keep lines short.
 pub fn shortened(program: &str) -> String {
     let mut short = String::new();
-    for letter in program.chars().map(|one| if one.is_control() { '?' } else { one }) {
-        if short.len() + letter.len_utf8() > PROGRAM_BYTES_MAX {
+    for c in program.chars().map(|c| if c.is_control() { '?' } else { c }) {
+        if short.len() + c.len_utf8() > PROGRAM_BYTES_MAX {
             break;
         }
-        short.push(letter);
+        short.push(c);
     }
     short
 }
@@ -218,26 +218,26 @@ impl OpenLog {
     }
 
     /// Records that opens of these versions may be missing, and why.
-    pub fn gaps(&self, of: (TaskId, ServiceId), versions: &[HeldVersion], reason: &str) {
-        let (task, service) = of;
-        for held in versions {
+    pub fn gaps(&self, owner: (TaskId, ServiceId), versions: &[HeldVersion], reason: &str) {
+        let (task, service) = owner;
+        for version in versions {
             self.record(OpenDetails {
                 gap: reason.to_owned(),
-                ..OpenDetails::new(task, service, *held)
+                ..OpenDetails::new(task, service, *version)
             });
         }
     }
 
-    pub fn record(&self, what: OpenDetails) {
-        self.record_earlier(clock::now(), what, 1);
+    pub fn record(&self, details: OpenDetails) {
+        self.record_earlier(clock::now(), details, 1);
     }
 
-    /// Records a number of identical opens, the first of which happened at `at`.
-    pub fn record_earlier(&self, at: Timestamp, what: OpenDetails, opens: u64) {
-        let mut waiting = self.0.waiting.lock();
-        let is_first = waiting.is_idle();
-        waiting.count(at, what, opens);
-        drop(waiting);
+    /// Records a number of identical opens, the first of which happened at `timestamp`.
+    pub fn record_earlier(&self, timestamp: Timestamp, details: OpenDetails, opens: u64) {
+        let mut buffer = self.0.waiting.lock();
+        let is_first = buffer.is_idle();
+        buffer.count(timestamp, details, opens);
+        drop(buffer);
         if is_first {
             self.0.changed.notify_one();
         }
@@ -253,25 +253,25 @@ impl OpenLog {
 }
 
 /// Verifies the hash chain across all files, and returns the first and last record numbers. Stops
-/// early if `is_wanted` returns false.
-pub fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
+/// early if `should_continue` returns false.
+pub fn verify(directory: &Path, should_continue: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
     // Retry once, because files that are rotated during the read look corrupt.
-    files::verify(directory, is_wanted).or_else(|_| files::verify(directory, is_wanted))
+    files::verify(directory, should_continue).or_else(|_| files::verify(directory, should_continue))
 }
 
 impl Shared {
     /// Writes the next batch of records. Returns false on shutdown.
     fn write(&self, files: &mut Files) -> bool {
-        let mut waiting = self.waiting.lock();
-        self.changed.wait_while(&mut waiting, |one| one.is_idle());
-        self.changed.wait_while_for(&mut waiting, |one| !one.is_ending, FLUSH_INTERVAL);
-        let records = waiting.take(clock::now().secs());
-        let is_ending = waiting.is_ending;
-        drop(waiting);
+        let mut buffer = self.waiting.lock();
+        self.changed.wait_while(&mut buffer, |buffer| buffer.is_idle());
+        self.changed.wait_while_for(&mut buffer, |buffer| !buffer.is_ending, FLUSH_INTERVAL);
+        let records = buffer.take(clock::now().secs());
+        let is_ending = buffer.is_ending;
+        drop(buffer);
         if records.is_empty() {
             return !is_ending;
         }
-        let records = records.into_iter().map(|(what, (at, times))| (at, what, times));
+        let records = records.into_iter().map(|(details, (timestamp, times))| (timestamp, details, times));
         files.write(records);
         !is_ending
     }

@@ -139,15 +139,15 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
     for name in NAMES {
         let sink = sinks.iter().find(|sink| sink.name() == name);
         let file = cursor_file(name);
-        let now = sink.map(ToString::to_string);
+        let current = sink.map(ToString::to_string);
         let stored = source.folder.read(&file).ok();
         let stored: Value =
             stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let before = stored["Sink"].as_str();
         let mut cursor = serde_json::from_value(stored["Cursor"].clone()).ok();
-        if before != now.as_deref() {
-            let [before, now] = [before, now.as_deref()].map(|sink| sink.unwrap_or("none"));
-            notice(format!("sink changed from {before} to {now}"));
+        if before != current.as_deref() {
+            let [before, current] = [before, current.as_deref()].map(|sink| sink.unwrap_or("none"));
+            notice(format!("sink changed from {before} to {current}"));
             cursor = None;
             sink.map_or_else(
                 || source.folder.remove(&file),
@@ -157,10 +157,10 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         let Some(sink) = sink else { continue };
         let state = Mutex::new(State { cursor, ..State::default() });
         let progress = Arc::new(Progress { sink: sink.clone(), state });
-        let own = Arc::clone(&progress);
+        let thread_progress = Arc::clone(&progress);
         let audit = Arc::downgrade(&source);
         // The thread is never joined, because it could block in a write forever.
-        std::thread::Builder::new().name("audit-sink".into()).spawn(move || own.run(&audit))?;
+        std::thread::Builder::new().name("audit-sink".into()).spawn(move || thread_progress.run(&audit))?;
         started.push(progress);
     }
     Ok(Sinks { all: started, _source: source })
@@ -170,9 +170,9 @@ fn cursor_file(name: &str) -> String {
     format!("{name}.cursor")
 }
 
-fn store(folder: &dyn Folder, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
+fn store(dir: &dyn Folder, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
     let text = json!({ "Sink": sink.to_string(), "Cursor": cursor }).to_string();
-    folder::replace(folder, &cursor_file(sink.name()), text.as_bytes())
+    folder::replace(dir, &cursor_file(sink.name()), text.as_bytes())
 }
 
 impl Progress {
@@ -182,14 +182,14 @@ impl Progress {
 
     pub(super) fn facts(&self, chains: &[Arc<Chain>; 3]) -> SinkFacts {
         let state = self.state.lock();
-        let taken = chains.iter().zip(state.cursor.unwrap_or_default());
-        let behind = taken.map(|(chain, taken)| chain.last().saturating_sub(taken)).sum();
-        let hangs = state.writes_since.filter(|since| since.elapsed() > STALL_THRESHOLD);
-        let missed = state.missed_at.filter(|at| at.elapsed() < MISSED_WARNING_DURATION);
-        let trouble = (state.error.clone())
-            .or_else(|| hangs.map(|_| "a write is stalled".to_owned()))
-            .or_else(|| missed.map(|_| format!("it missed {} records", state.missed)));
-        SinkFacts { name: self.sink.name(), behind, missed: state.missed, trouble }
+        let cursors = chains.iter().zip(state.cursor.unwrap_or_default());
+        let backlog = cursors.map(|(chain, last_copied)| chain.last().saturating_sub(last_copied)).sum();
+        let stalled_since = state.writes_since.filter(|since| since.elapsed() > STALL_THRESHOLD);
+        let recent_miss = state.missed_at.filter(|missed_at| missed_at.elapsed() < MISSED_WARNING_DURATION);
+        let problem = (state.error.clone())
+            .or_else(|| stalled_since.map(|_| "a write is stalled".to_owned()))
+            .or_else(|| recent_miss.map(|_| format!("it missed {} records", state.missed)));
+        SinkFacts { name: self.sink.name(), behind: backlog, missed: state.missed, trouble: problem }
     }
 
     /// Copies records until the audit log closes. It holds a strong reference to the log only while
@@ -242,8 +242,8 @@ impl Progress {
 /// earlier ones as missed.
 fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch> {
     let mut batch = Batch { cursor: before.unwrap_or_default(), ..Batch::default() };
-    for (log, taken) in Log::ALL.into_iter().zip(&mut batch.cursor) {
-        let span = Span { from: *taken + 1, is_backwards: false, limit: RECORDS_MAX };
+    for (log, last_copied) in Log::ALL.into_iter().zip(&mut batch.cursor) {
+        let span = Span { from: *last_copied + 1, is_backwards: false, limit: RECORDS_MAX };
         let page = log.of(chains).page(&Filter::default(), span)?;
         if before.is_some() && span.from < page.first {
             let text = format!("records {} to {} of {}", span.from, page.first - 1, log.name());
@@ -251,7 +251,7 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
             batch.gaps.push((page.first - span.from, text));
         }
         batch.lines.extend(page.records.iter().map(|record| line(log, record)));
-        *taken = page.next - 1;
+        *last_copied = page.next - 1;
     }
     Ok(batch)
 }
@@ -260,8 +260,8 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
 /// cluster state.
 fn line(log: Log, record: &Record) -> Value {
     let actor = &record.actor;
-    let by = &record.attribution;
-    let called = |number: u32| (!record.has_no_caller()).then_some(number);
+    let attribution = &record.attribution;
+    let if_has_caller = |number: u32| (!record.has_no_caller()).then_some(number);
     let outcome = match Code::from_i32(record.outcome.cast_signed()) {
         Code::Ok => "OK".to_owned(),
         code => format!("{code:?}"),
@@ -270,8 +270,8 @@ fn line(log: Log, record: &Record) -> Value {
         "Log": log.name(),
         "Number": record.number,
         "Time": record.at.to_string(),
-        "UID": called(actor.uid),
-        "PID": called(actor.pid),
+        "UID": if_has_caller(actor.uid),
+        "PID": if_has_caller(actor.pid),
         "Call": record.call(),
         "Outcome": outcome,
         "Objects": record.touched.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -279,10 +279,10 @@ fn line(log: Log, record: &Record) -> Value {
         "Node": actor.node.map_or_else(String::new, |node| node.to_string()),
         "Client": actor.client.as_deref().map_or("", |client| client.name()),
         "Times": record.times,
-        "Identity": by.identity,
-        "Login": by.login,
-        "Binding": by.binding,
-        "Detail": by.detail,
+        "Identity": attribution.identity,
+        "Login": attribution.login,
+        "Binding": attribution.binding,
+        "Detail": attribution.detail,
         "Address": record.address(),
         "Note": actor.note.as_str(),
     })

@@ -35,12 +35,12 @@ pub(super) struct Probe<'a> {
 }
 
 impl Summary {
-    pub(super) fn new(number: u64, at: Timestamp) -> Self {
+    pub(super) fn new(number: u64, timestamp: Timestamp) -> Self {
         Self {
             first: number,
             last: number,
-            earliest: at,
-            latest: at,
+            earliest: timestamp,
+            latest: timestamp,
             bits_set: 0,
             words: [0; WORDS],
         }
@@ -48,10 +48,10 @@ impl Summary {
 
     /// Returns whether a record with this timestamp fits in the run. Runs expire as a whole, so
     /// each spans at most a day.
-    pub(super) fn has_room(&self, at: Timestamp) -> bool {
+    pub(super) fn has_room(&self, timestamp: Timestamp) -> bool {
         self.last + 1 - self.first < RECORDS_MAX
             && self.bits_set < BITS_SET_MAX
-            && at.secs().saturating_sub(self.earliest.secs()) < DAY_SECS
+            && timestamp.secs().saturating_sub(self.earliest.secs()) < DAY_SECS
     }
 
     pub(super) fn add(&mut self, record: &Record) {
@@ -75,13 +75,13 @@ impl<'a> Probe<'a> {
 
     /// Returns false only if no record in the run can match.
     pub(super) fn may_match(&self, summary: &Summary) -> bool {
-        let has = |bits: &Bits| bits.iter().all(|bit| summary.has(*bit));
+        let contains = |bits: &Bits| bits.iter().all(|bit| summary.has(*bit));
         self.matcher.overlaps(summary.earliest, summary.latest)
-            && self.clauses.iter().all(|clause| clause.iter().any(has))
+            && self.clauses.iter().all(|clause| clause.iter().any(contains))
     }
 }
 
 fn bits(term: Term<'_>) -> Bits {
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(term).to_le_bytes();
-    [0, 2, 4, 6].map(|at| usize::from(u16::from_le_bytes([hash[at], hash[at + 1]])) % (WORDS * 64))
+    [0, 2, 4, 6].map(|offset| usize::from(u16::from_le_bytes([hash[offset], hash[offset + 1]])) % (WORDS * 64))
 }

@@ -19,8 +19,8 @@ use coffer_testkit::TestFolder;
 
 use super::*;
 
-fn open(folder: &TestFolder) -> Audit {
-    open_at(folder.path(), Settings::default()).unwrap()
+fn open(dir: &TestFolder) -> Audit {
+    open_at(dir.path(), Settings::default()).unwrap()
 }
 
 fn key() -> LogKey {
@@ -29,8 +29,8 @@ fn key() -> LogKey {
 }
 
 fn open_at(path: &Path, settings: Settings) -> Result<Audit, LogError> {
-    let folder = Arc::new(RealFolder::open(path).unwrap());
-    Audit::open(folder.into(), &key(), settings, |fault| panic!("{fault}"))
+    let dir = Arc::new(RealFolder::open(path).unwrap());
+    Audit::open(dir.into(), &key(), settings, |fault| panic!("{fault}"))
 }
 
 fn record(call: Call, index: u64) -> Record {
@@ -54,14 +54,14 @@ fn large(call: Call, indexes: std::ops::RangeInclusive<u64>) -> Vec<Record> {
 }
 
 /// Reads all records, in small pages.
-pub(crate) fn all_pages<T>(is_backwards: bool, read: impl Fn(Span) -> Page<T>) -> Vec<T> {
-    let mut all = Vec::new();
+pub(crate) fn all_pages<T>(is_backwards: bool, read_page: impl Fn(Span) -> Page<T>) -> Vec<T> {
+    let mut records = Vec::new();
     let mut from = if is_backwards { u64::MAX } else { 0 };
     loop {
-        let mut page = read(Span { from, is_backwards, limit: 7 });
-        all.append(&mut page.records);
+        let mut page = read_page(Span { from, is_backwards, limit: 7 });
+        records.append(&mut page.records);
         if page.is_at_end() {
-            return all;
+            return records;
         }
         from = page.next;
     }
@@ -83,14 +83,14 @@ fn all(audit: &Audit) -> Vec<Record> {
 
 #[test]
 fn replayed_entry_is_recorded_once() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let entry =
         |index| record(if index % 2 == 0 { Call::SecretsRead } else { Call::SecretsCreate }, index);
     for last in [2, 3, 4] {
-        open(&folder).record_applied((1..=last).map(entry).collect());
+        open(&dir).record_applied((1..=last).map(entry).collect());
     }
     let actual: Vec<_> =
-        all(&open(&folder)).iter().map(|one| (one.log(), one.number, one.index)).collect();
+        all(&open(&dir)).iter().map(|record| (record.log(), record.number, record.index)).collect();
     assert_eq!(
         actual,
         [(Log::Changes, 1, 1), (Log::Changes, 2, 3), (Log::Reads, 1, 2), (Log::Reads, 2, 4)]
@@ -100,26 +100,26 @@ fn replayed_entry_is_recorded_once() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn rejected_change_is_truncated_and_logged_as_a_call() {
-    let folder = coffer_testkit::folder();
-    let audit = open(&folder);
+    let dir = coffer_testkit::folder();
+    let audit = open(&dir);
     let touched = vec![ObjectId::LEAST; 1_001];
     for (index, outcome) in [(1, 0), (2, 9)] {
         audit.record_applied(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
     }
-    let actual: Vec<_> = all(&audit).iter().map(|one| (one.log(), one.touched.len())).collect();
+    let actual: Vec<_> = all(&audit).iter().map(|record| (record.log(), record.touched.len())).collect();
     assert_eq!(actual, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
 }
 
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn rejected_changes_are_aggregated_and_counted_once() {
-    let folder = coffer_testkit::folder();
-    let member = |index| {
+    let dir = coffer_testkit::folder();
+    let operator_record = |index| {
         let actor = Actor { uid: 1000, caller: Some(Caller::Operator), ..change(index).actor };
         Record { actor, outcome: if index <= 900 { 6 } else { 0 }, ..change(index) }
     };
-    let audit = open(&folder);
-    audit.record_applied((1..=1_000).map(member).collect());
+    let audit = open(&dir);
+    audit.record_applied((1..=1_000).map(operator_record).collect());
     let before = all(&audit);
     assert!(before.len() < 150, "{} records", before.len());
     assert_eq!(
@@ -127,10 +127,10 @@ fn rejected_changes_are_aggregated_and_counted_once() {
         100,
         "successful changes are recorded individually"
     );
-    assert_eq!(before.iter().map(|one| one.times).sum::<u32>(), 1_000);
+    assert_eq!(before.iter().map(|record| record.times).sum::<u32>(), 1_000);
     drop(audit);
-    let audit = open(&folder);
-    audit.record_applied((1..=1_000).map(member).collect());
+    let audit = open(&dir);
+    audit.record_applied((1..=1_000).map(operator_record).collect());
     assert_eq!(all(&audit), before, "a replay after a crash adds no records");
 }
 
@@ -143,25 +143,25 @@ fn rejected_changes_are_aggregated_by_identity_across_sessions() {
         "eve".clone_into(&mut record.attribution.identity);
         record
     };
-    let folder = coffer_testkit::folder();
-    let audit = open(&folder);
+    let dir = coffer_testkit::folder();
+    let audit = open(&dir);
     audit.record_applied((1..=1_000).map(refused).collect());
     assert!(all(&audit).len() < 150);
 }
 
 #[test]
 fn identical_calls_are_merged_even_for_root() {
-    let folder = coffer_testkit::folder();
-    let audit = open(&folder);
+    let dir = coffer_testkit::folder();
+    let audit = open(&dir);
     let refused = || RecordedCall { record: Record { outcome: 5, ..listing().record }, key: None };
     audit.0.as_ref().unwrap().push((0..1_000).flat_map(|_| [listing(), refused()]));
-    let actual: Vec<_> = all(&audit).iter().map(|one| (one.outcome, one.times)).collect();
+    let actual: Vec<_> = all(&audit).iter().map(|record| (record.outcome, record.times)).collect();
     assert_eq!(actual, [(0, 1_000), (5, 1_000)]);
 }
 
 #[test]
 fn filters_work_in_both_directions_and_after_restart() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let now = clock::now();
     let object = |number: u64| ObjectId::parse(&format!("{number:025}")).unwrap();
     let numbered = |index: u64| {
@@ -174,37 +174,37 @@ fn filters_work_in_both_directions_and_after_restart() {
             ..change(index)
         }
     };
-    let mut audit = open(&folder);
+    let mut audit = open(&dir);
     audit.record_applied((1..=3_000).map(numbered).collect());
-    let of_object = Filter { objects: vec![object(5)], ..Filter::default() };
+    let object_filter = Filter { objects: vec![object(5)], ..Filter::default() };
     for _ in 0..2 {
         for (filter, expected) in [
-            (of_object.clone(), vec![5, 1_004, 2_003]),
+            (object_filter.clone(), vec![5, 1_004, 2_003]),
             (
-                Filter { who: vec!["user-5".into(), "user-1".into()], ..of_object.clone() },
+                Filter { who: vec!["user-5".into(), "user-1".into()], ..object_filter.clone() },
                 vec![5, 2_003],
             ),
-            (Filter { calls: vec![Call::SecretsRemove.number()], ..of_object.clone() }, vec![]),
+            (Filter { calls: vec![Call::SecretsRemove.number()], ..object_filter.clone() }, vec![]),
             (
                 Filter { since: now.plus(250), until: Some(now.plus(270)), ..Filter::default() },
                 (250..=270).collect(),
             ),
         ] {
             let numbers = |is_backwards| {
-                found(&audit, Log::Changes, &filter, is_backwards).into_iter().map(|one| one.number)
+                found(&audit, Log::Changes, &filter, is_backwards).into_iter().map(|record| record.number)
             };
             assert_eq!(numbers(false).collect::<Vec<_>>(), expected, "{filter:?}");
             assert_eq!(numbers(true).rev().collect::<Vec<_>>(), expected, "{filter:?}");
         }
         drop(audit);
-        audit = open(&folder);
+        audit = open(&dir);
     }
 }
 
 #[test]
 fn query_skips_record_ranges_that_cannot_match() {
-    let folder = coffer_testkit::folder();
-    let audit = open(&folder);
+    let dir = coffer_testkit::folder();
+    let audit = open(&dir);
     audit.record_applied(
         (1..=20_000)
             .map(change)
@@ -224,9 +224,9 @@ fn query_skips_record_ranges_that_cannot_match() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn read_flood_keeps_change_records_and_evictions_are_logged() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let audit =
-        open_at(folder.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
+        open_at(dir.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
     audit.record_applied(vec![change(1)]);
     audit.record_applied(large(Call::SecretsRead, 2..=250));
     let changes = held(&audit, Log::Changes);
@@ -248,48 +248,48 @@ fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
 #[test]
 fn flood_cannot_evict_records_of_other_identities() {
     for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
-        let folder = coffer_testkit::folder();
+        let dir = coffer_testkit::folder();
         let mut audit = Audit::none();
         // Each round overflows the log. The callers' shares must survive the restarts.
         for first in [1, 301, 601] {
             drop(audit);
             let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
-            audit = open_at(folder.path(), settings).unwrap();
+            audit = open_at(dir.path(), settings).unwrap();
             audit.record_applied(by("alice", vec![record(call, first)]));
             audit.record_applied(by("mallory", large(call, first + 1..=first + 299)));
             audit.flush().unwrap();
         }
-        let of = |who: &str| {
-            let filter = Filter { who: vec![who.to_owned()], ..Filter::default() };
+        let rescued_indexes = |identity: &str| {
+            let filter = Filter { who: vec![identity.to_owned()], ..Filter::default() };
             let rescued = audit.rescued(log).unwrap();
             let records = all_pages(false, |span| rescued.page(&filter, span).unwrap());
             records.into_iter().map(|record| record.index).collect::<Vec<_>>()
         };
-        assert_eq!(of("alice"), [1, 301, 601]);
-        assert!((80..90).contains(&of("mallory").len()), "2 MiB: {}", of("mallory").len());
-        let all = all_pages(false, |span| {
+        assert_eq!(rescued_indexes("alice"), [1, 301, 601]);
+        assert!((80..90).contains(&rescued_indexes("mallory").len()), "2 MiB: {}", rescued_indexes("mallory").len());
+        let records = all_pages(false, |span| {
             audit.rescued(log).unwrap().page(&Filter::default(), span).unwrap()
         });
-        assert!(!all.iter().any(Record::is_drop_notice));
+        assert!(!records.iter().any(Record::is_drop_notice));
     }
 }
 
 #[test]
 fn individually_rescued_records_are_charged_for_padding() {
-    let folder = coffer_testkit::folder();
-    let home = home(&folder);
-    let full = home.open(Log::Changes, &mut |_| {}).unwrap();
-    full.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
+    let dir = coffer_testkit::folder();
+    let home = home(&dir);
+    let writer = home.open(Log::Changes, &mut |_| {}).unwrap();
+    writer.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
     let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
-    (1..=600).for_each(|number| rescue.save(&full.chain, number..=number).unwrap());
+    (1..=600).for_each(|number| rescue.save(&writer.chain, number..=number).unwrap());
     // A caller's share is 2 MiB, and each write uses a 4 KiB block.
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
 }
 
-fn home(folder: &TestFolder) -> AuditDirectory {
-    let place = Arc::new(RealFolder::open(folder.path()).unwrap()).into();
+fn home(dir: &TestFolder) -> AuditDirectory {
+    let location = Arc::new(RealFolder::open(dir.path()).unwrap()).into();
     AuditDirectory {
-        place,
+        place: location,
         key: key(),
         fault: |fault| panic!("{fault}"),
         pulses: Default::default(),
@@ -298,35 +298,35 @@ fn home(folder: &TestFolder) -> AuditDirectory {
 
 #[test]
 fn records_queued_during_background_load_are_written_once() {
-    let folder = coffer_testkit::folder();
-    open(&folder).record_applied(vec![change(1)]);
-    let home = home(&folder);
+    let dir = coffer_testkit::folder();
+    open(&dir).record_applied(vec![change(1)]);
+    let home = home(&dir);
     assert!(!home.is_large().unwrap());
-    (0..50).for_each(|n| std::fs::write(folder.path().join(format!("reads/{n}")), "").unwrap());
+    (0..50).for_each(|n| std::fs::write(dir.path().join(format!("reads/{n}")), "").unwrap());
     assert!(home.is_large().unwrap());
-    let (release, held_back) = std::sync::mpsc::channel::<()>();
+    let (release, gate) = std::sync::mpsc::channel::<()>();
     let audit =
-        Audit::start(home, Settings::default(), Some(move || _ = held_back.recv())).unwrap();
+        Audit::start(home, Settings::default(), Some(move || _ = gate.recv())).unwrap();
     audit.record_applied(vec![change(1), change(2)]);
     assert_eq!(audit.oldest_disk_key(), Some(0), "no key may be destroyed yet");
     drop(release);
-    assert_eq!(held(&audit, Log::Changes).iter().map(|one| one.index).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(held(&audit, Log::Changes).iter().map(|record| record.index).collect::<Vec<_>>(), [1, 2]);
 }
 
 #[test]
 fn expired_records_are_dropped_except_the_newest() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let aged = |(index, days): (u64, u64)| {
-        let at = Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
-        Record { at, ..change(index) }
+        let timestamp = Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
+        Record { at: timestamp, ..change(index) }
     };
-    open(&folder).record_applied((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
-    let audit = open(&folder);
+    open(&dir).record_applied((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
+    let audit = open(&dir);
     assert_eq!(held(&audit, Log::Changes).len(), 5, "the local clock expires nothing");
     audit.set_trusted_time(clock::now());
     drop(audit);
-    let changes = held(&open(&folder), Log::Changes);
-    assert_eq!(changes.iter().map(|one| one.index).collect::<Vec<_>>(), [3, 4, 5, 0]);
+    let changes = held(&open(&dir), Log::Changes);
+    assert_eq!(changes.iter().map(|record| record.index).collect::<Vec<_>>(), [3, 4, 5, 0]);
     assert_eq!(
         changes[3].attribution.detail,
         "dropped records 1 to 2 of changes: older than 365 days"
@@ -336,8 +336,8 @@ fn expired_records_are_dropped_except_the_newest() {
 // Covers cases 27, 55 in docs/attacks.md.
 #[test]
 fn an_edited_record_breaks_the_chain() {
-    let folder = coffer_testkit::folder();
-    let audit = open(&folder);
+    let dir = coffer_testkit::folder();
+    let audit = open(&dir);
     for index in 1..=3 {
         audit.record_applied(vec![change(index)]);
         audit.flush().unwrap();
@@ -350,13 +350,13 @@ fn an_edited_record_breaks_the_chain() {
     );
     drop(audit);
     // Reopen the log, so that the first run's records are no longer at its tail.
-    drop(open(&folder));
-    let path = folder.path().join("0000000000000001.seg");
+    drop(open(&dir));
+    let path = dir.path().join("0000000000000001.seg");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[4096 * 2 + 70] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let broken = open_at(folder.path(), Settings::default()).err().unwrap();
-    assert!(matches!(broken, LogError::Damaged { offset: 8192, .. }), "{broken}");
+    let error = open_at(dir.path(), Settings::default()).err().unwrap();
+    assert!(matches!(error, LogError::Damaged { offset: 8192, .. }), "{error}");
 }
 
 /// The test reruns itself in a child process, passing a directory in the environment. The child is
@@ -367,15 +367,15 @@ fn process_exits_if_the_audit_writer_stops() {
     if let Some(path) = std::env::var_os(FOLDER) {
         let audit = open_at(path.as_ref(), Settings::default()).unwrap();
         audit.0.as_ref().unwrap().waiting.end();
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_secs(30) {
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_secs(30) {
             audit.called(listing());
         }
         return;
     }
-    let folder = coffer_testkit::folder();
-    let mut again = Command::new(std::env::current_exe().unwrap());
-    again.args(["--exact", "tests::process_exits_if_the_audit_writer_stops"]);
-    let ended = again.env(FOLDER, folder.path()).output().unwrap();
-    assert_eq!(ended.status.code(), Some(70), "{ended:?}");
+    let dir = coffer_testkit::folder();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", "tests::process_exits_if_the_audit_writer_stops"]);
+    let output = command.env(FOLDER, dir.path()).output().unwrap();
+    assert_eq!(output.status.code(), Some(70), "{output:?}");
 }

@@ -52,44 +52,44 @@ pub(super) struct WriterThread {
 impl WriterThread {
     /// Loads all logs, starts the sinks and unblocks readers.
     pub(super) fn open(
-        home: AuditDirectory,
+        audit_dir: AuditDirectory,
         settings: Settings,
-        running: WriterGuard,
+        guard: WriterGuard,
     ) -> Result<Self, LogError> {
         let mut exported = [0; 3];
-        let mut note = |record: &Record| {
-            let own =
+        let mut track_index = |record: &Record| {
+            let matching =
                 Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
-            own.for_each(|(_, index)| *index = record.index.max(*index));
+            matching.for_each(|(_, index)| *index = record.index.max(*index));
         };
-        let mut open = |log| home.open(log, &mut note);
-        let writers = [open(Log::Changes)?, open(Log::Reads)?, open(Log::Calls)?];
+        let mut open_log = |log| audit_dir.open(log, &mut track_index);
+        let writers = [open_log(Log::Changes)?, open_log(Log::Reads)?, open_log(Log::Calls)?];
         let mut rescues = BTreeMap::new();
         let rescued = <[OnceLock<_>; 3]>::default();
         for log in Log::ALL {
-            if home.has_rescued(log)? {
-                let rescue = Rescue::open(&home, log, size_limit(log, &settings))?;
+            if audit_dir.has_rescued(log)? {
+                let rescue = Rescue::open(&audit_dir, log, size_limit(log, &settings))?;
                 log.of(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
                 rescues.insert(log, rescue);
             }
         }
         let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
-        let waiting = Arc::clone(&running.waiting);
-        let folder = Arc::clone(&home.place.folder);
-        let source = Source { chains: chains.clone(), waiting, folder };
+        let queue = Arc::clone(&guard.waiting);
+        let folder = Arc::clone(&audit_dir.place.folder);
+        let source = Source { chains: chains.clone(), waiting: queue, folder };
         let sinks = sink::start(source, &settings.sinks, &|text| notice(&writers, text));
         let sinks = sinks.map_err(failed("starting the sinks of"))?;
-        running.waiting.begin(exported);
-        running.opened.set(Some(Files { chains, rescued, sinks }));
-        Ok(Self { writers, rescues, home, settings, running })
+        guard.waiting.begin(exported);
+        guard.opened.set(Some(Files { chains, rescued, sinks }));
+        Ok(Self { writers, rescues, home: audit_dir, settings, running: guard })
     }
 
     pub(super) fn run(mut self) {
         loop {
             let (records, flushes, is_ending) = self.running.waiting.next_round(EXPIRE_EVERY);
             for log in Log::ALL {
-                let own: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
-                log.of(&self.writers).append(&own);
+                let batch: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
+                log.of(&self.writers).append(&batch);
                 self.expire(log);
             }
             for (done, _) in flushes {
@@ -125,11 +125,11 @@ impl WriterThread {
         oldest_secs: u64,
     ) -> io::Result<()> {
         let rescue = match self.rescues.entry(log) {
-            Entry::Occupied(known) => known.into_mut(),
+            Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
-            Entry::Vacant(place) => {
+            Entry::Vacant(entry) => {
                 let opened = Rescue::open(&self.home, log, size_limit(log, &self.settings));
-                place.insert(opened.map_err(io::Error::other)?)
+                entry.insert(opened.map_err(io::Error::other)?)
             }
         };
         if let Some(files) = self.running.opened.get() {
@@ -143,13 +143,13 @@ impl WriterThread {
 
     /// Drops a range of records. For the changes and reads logs, it first writes a notice of the
     /// drop to disk.
-    fn drop_records(&self, log: Log, numbers: RangeInclusive<u64>, why: impl FnOnce() -> String) {
+    fn drop_records(&self, log: Log, numbers: RangeInclusive<u64>, reason: impl FnOnce() -> String) {
         let (first, last) = numbers.into_inner();
         if first > last {
             return;
         }
         if log != Log::Calls {
-            let text = format!("dropped records {first} to {last} of {}: {}", log.name(), why());
+            let text = format!("dropped records {first} to {last} of {}: {}", log.name(), reason());
             notice(&self.writers, text);
         }
         log.of(&self.writers).drop_up_to(last);

@@ -131,26 +131,26 @@ impl Report {
     pub fn losses(
         &self,
         log: Log,
-        known: &Chain,
-        known_at: Timestamp,
+        previous: &Chain,
+        previous_at: Timestamp,
         keep_secs: u64,
         now: Timestamp,
     ) -> Vec<Loss> {
         let chain = &self.chain;
-        let number = known.head.number;
+        let number = previous.head.number;
         let mut losses = Vec::new();
         if chain.head.number < number {
             losses.push(Loss::Cut(number));
-        } else if chain.broken_at != 0 && chain.broken_at != known.broken_at {
+        } else if chain.broken_at != 0 && chain.broken_at != previous.broken_at {
             losses.push(Loss::Rewritten(chain.broken_at));
-        } else if number != 0 && chain.first <= number && self.earlier != known.head {
+        } else if number != 0 && chain.first <= number && self.earlier != previous.head {
             losses.push(Loss::Rewritten(number));
         }
         // Normal expiry always keeps the newest expired record. If the oldest retained record has
         // not expired, the records before it were therefore dropped too early.
-        let is_young = |at: Timestamp| at.secs().saturating_add(keep_secs) > now.secs();
-        let has_no_witness = chain.first > known.first.max(1) && is_young(chain.first_at);
-        let has_lost_head = number != 0 && chain.first > number && is_young(known_at);
+        let is_young = |time: Timestamp| time.secs().saturating_add(keep_secs) > now.secs();
+        let has_no_witness = chain.first > previous.first.max(1) && is_young(chain.first_at);
+        let has_lost_head = number != 0 && chain.first > number && is_young(previous_at);
         if log != Log::Calls && (has_no_witness || has_lost_head) {
             losses.push(Loss::Dropped(chain.first));
         }
@@ -210,13 +210,13 @@ pub struct Heads {
 impl Heads {
     /// Returns the heads that a manager published for its current logs.
     pub fn of(&self, node: &Node) -> Option<&PublishedHeads> {
-        self.managers.get(&node.id).filter(|known| Some(known.raft_id) == node.raft_id)
+        self.managers.get(&node.id).filter(|heads| Some(heads.raft_id) == node.raft_id)
     }
 
     /// Returns the longest retention period of any manager. Using the longest prevents one manager
     /// from hiding dropped records by shortening its own retention period.
     pub fn keep_secs(&self) -> u64 {
-        self.managers.values().map(|one| one.keep_secs).max().unwrap_or(0)
+        self.managers.values().map(|heads| heads.keep_secs).max().unwrap_or(0)
     }
 
     /// Stores a manager's new heads, and records any losses they reveal. Ignores a stale report,
@@ -226,34 +226,34 @@ impl Heads {
         node: &Node,
         keep_secs: u64,
         reports: &[Report; 3],
-        at: Timestamp,
+        time: Timestamp,
     ) {
         let Some(raft_id) = node.raft_id else { return };
-        if let Some(known) = self.of(node).copied() {
+        if let Some(previous) = self.of(node).copied() {
             let is_stale =
-                |log: Log| log.of(reports).earlier.number != log.of(&known.chains).head.number;
+                |log: Log| log.of(reports).earlier.number != log.of(&previous.chains).head.number;
             if Log::ALL.into_iter().any(is_stale) {
                 return;
             }
             for log in Log::ALL {
                 let losses = log.of(reports).losses(
                     log,
-                    log.of(&known.chains),
-                    known.at,
+                    log.of(&previous.chains),
+                    previous.at,
                     self.keep_secs(),
-                    at,
+                    time,
                 );
-                self.keep(node, log, &losses, at);
+                self.keep(node, log, &losses, time);
             }
         }
         let chains = reports.map(|report| report.chain);
-        self.managers.insert(node.id, PublishedHeads { raft_id, at, keep_secs, chains });
+        self.managers.insert(node.id, PublishedHeads { raft_id, at: time, keep_secs, chains });
     }
 
-    fn keep(&mut self, node: &Node, log: Log, losses: &[Loss], at: Timestamp) {
-        let kind = |one: &Finding| (one.node, one.log, std::mem::discriminant(&one.loss));
+    fn keep(&mut self, node: &Node, log: Log, losses: &[Loss], time: Timestamp) {
+        let kind = |finding: &Finding| (finding.node, finding.log, std::mem::discriminant(&finding.loss));
         for loss in losses.iter().copied() {
-            let new = Finding { node: node.id, hostname: node.hostname.clone(), log, loss, at };
+            let new = Finding { node: node.id, hostname: node.hostname.clone(), log, loss, at: time };
             self.findings.retain(|old| kind(old) != kind(&new));
             self.findings.push(new);
         }
@@ -295,10 +295,10 @@ mod tests {
     // Covers case 55 in docs/attacks.md.
     #[test]
     fn truncation_rewrites_and_early_drops_are_detected() {
-        let known = report(10, 20, 50, Head::default()).chain;
+        let previous = report(10, 20, 50, Head::default()).chain;
         let mut broken = report(10, 20, 60, head(50, 1));
         broken.chain.broken_at = 30;
-        for (what, report, expected) in [
+        for (case, report, expected) in [
             ("records appended", report(10, 20, 60, head(50, 1)), None),
             ("expired records dropped", report(20, 34, 60, head(50, 1)), None),
             ("cut", report(10, 20, 49, head(50, 0)), Some(Loss::Cut(50))),
@@ -307,10 +307,10 @@ mod tests {
             ("unexpired records dropped", report(20, 36, 60, head(50, 1)), Some(Loss::Dropped(20))),
             ("restarted and backdated", report(51, 0, 60, head(50, 0)), Some(Loss::Dropped(51))),
         ] {
-            let losses = |log| report.losses(log, &known, day(399), 365 * DAY_SECS, day(400));
-            assert_eq!(losses(Log::Changes), Vec::from_iter(expected), "{what}");
-            let of_calls = expected.filter(|loss| !matches!(loss, Loss::Dropped(_)));
-            assert_eq!(losses(Log::Calls), Vec::from_iter(of_calls), "{what}");
+            let losses = |log| report.losses(log, &previous, day(399), 365 * DAY_SECS, day(400));
+            assert_eq!(losses(Log::Changes), Vec::from_iter(expected), "{case}");
+            let expected_for_calls = expected.filter(|loss| !matches!(loss, Loss::Dropped(_)));
+            assert_eq!(losses(Log::Calls), Vec::from_iter(expected_for_calls), "{case}");
         }
     }
 
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!(publish(&node, 5, head(9, 0)), (5, 3));
         assert_eq!(publish(&node, 4, head(5, 0)), (4, 3), "only one finding of each kind is kept");
         assert_eq!(publish(&node, 6, head(4, 1)), (6, 3));
-        let is_recent = |on| heads.findings[0].is_recent(day(on).secs());
+        let is_recent = |today| heads.findings[0].is_recent(day(today).secs());
         assert!(is_recent(7) && !is_recent(8));
     }
 }

@@ -33,7 +33,7 @@ impl Health {
 
     /// Parses Consul's word for a status.
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|one| one.as_str() == text)
+        [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|status| status.as_str() == text)
     }
 
     pub(crate) fn passing_if(is_healthy: bool) -> Self {
@@ -84,7 +84,7 @@ impl CatalogNode {
 /// at a cloud's metadata service. Loopback is accepted if the manager is on loopback too.
 pub fn worker_address(reported: IpAddr, manager: Option<IpAddr>) -> Option<IpAddr> {
     let address = reported.to_canonical();
-    let is_shared_host = address.is_loopback() && manager.is_some_and(|own| own.is_loopback());
+    let is_shared_host = address.is_loopback() && manager.is_some_and(|manager| manager.is_loopback());
     (is_shared_host || !instance_spec::is_reserved(address)).then_some(address)
 }
 
@@ -109,6 +109,6 @@ impl Instance {
 
     /// Returns whether the instance has a tag. Case is ignored, as in Consul.
     pub fn has_tag(&self, tag: &str) -> bool {
-        self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
+        self.tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag))
     }
 }

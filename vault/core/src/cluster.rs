@@ -138,10 +138,10 @@ impl Cluster {
             Kind::WorkerToken => Some(&self.worker_token),
             Kind::ManagerToken => Some(&self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_ref(),
-            Kind::PendingUnlockKey => self.pending_unlock_key.as_ref().map(|one| &one.key),
+            Kind::PendingUnlockKey => self.pending_unlock_key.as_ref().map(|pending| &pending.key),
             Kind::AuditKey => self.audit.key.as_ref(),
             Kind::ApiRootKey => self.api_root.as_ref().map(|root| &root.key),
-            Kind::Webhook => self.webhook.as_ref().map(|one| &one.endpoint),
+            Kind::Webhook => self.webhook.as_ref().map(|webhook| &webhook.endpoint),
             Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }
@@ -152,10 +152,10 @@ impl Cluster {
             Kind::WorkerToken => Some(&mut self.worker_token),
             Kind::ManagerToken => Some(&mut self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_mut(),
-            Kind::PendingUnlockKey => self.pending_unlock_key.as_mut().map(|one| &mut one.key),
+            Kind::PendingUnlockKey => self.pending_unlock_key.as_mut().map(|pending| &mut pending.key),
             Kind::AuditKey => self.audit.key.as_mut(),
             Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
-            Kind::Webhook => self.webhook.as_mut().map(|one| &mut Arc::make_mut(one).endpoint),
+            Kind::Webhook => self.webhook.as_mut().map(|webhook| &mut Arc::make_mut(webhook).endpoint),
             Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }
@@ -220,8 +220,8 @@ impl Cluster {
     /// Returns the root CA that currently signs certificates.
     pub fn signer(&self) -> Signer<'_> {
         let change = self.roots.change.as_ref();
-        let now = change.map_or(self.roots.generation, |change| change.rotation.signer());
-        self.root(now).unwrap_or_else(|| self.own_root())
+        let generation = change.map_or(self.roots.generation, |change| change.rotation.signer());
+        self.root(generation).unwrap_or_else(|| self.own_root())
     }
 
     /// Returns the cross-signed certificates to include with a newly issued certificate. They chain
@@ -230,16 +230,16 @@ impl Cluster {
         let signer = self.signer().generation;
         let newest = self.roots.change.as_ref().and_then(|change| {
             change.rotation.cross_signer(signer)?;
-            let is_beside = signer == change.generation;
-            let link = if is_beside { &change.link } else { &change.back_link };
+            let is_new_root = signer == change.generation;
+            let link = if is_new_root { &change.link } else { &change.back_link };
             Some(link.as_str()).filter(|link| !link.is_empty())
         });
         // If the new root CA is not cross-signed, it has no chain to the earlier cross-signed
         // certificates, so leave them out.
         let is_cut = newest.is_none() && signer != self.roots.generation;
         let earlier = self.roots.links.iter().map(String::as_str).filter(|_| !is_cut);
-        let all = newest.into_iter().chain(earlier).filter(|link| !link.is_empty());
-        all.take(LINKS_MAX).collect()
+        let links = newest.into_iter().chain(earlier).filter(|link| !link.is_empty());
+        links.take(LINKS_MAX).collect()
     }
 
     /// Returns whether nodes should currently trust a root CA.
@@ -252,14 +252,14 @@ impl Cluster {
     /// Returns the root CAs that nodes should currently trust, in PEM, oldest first.
     pub fn bundle(&self) -> String {
         let change = self.roots.change.as_ref();
-        let own = Some((self.roots.generation, self.root_certificate.as_str()));
-        let of = |change: &Change| (change.generation, change.certificate.clone());
-        let other = change.map(|change| of(change));
-        let other = other.as_ref().map(|(generation, pem)| (*generation, pem.as_str()));
-        let mut all: Vec<_> = own.into_iter().chain(other).collect();
-        all.retain(|(generation, _)| self.trusts(*generation));
-        all.sort_by_key(|(generation, _)| *generation);
-        all.into_iter().map(|(_, pem)| pem).collect()
+        let current = Some((self.roots.generation, self.root_certificate.as_str()));
+        let to_root = |change: &Change| (change.generation, change.certificate.clone());
+        let next = change.map(|change| to_root(change));
+        let next = next.as_ref().map(|(generation, pem)| (*generation, pem.as_str()));
+        let mut roots: Vec<_> = current.into_iter().chain(next).collect();
+        roots.retain(|(generation, _)| self.trusts(*generation));
+        roots.sort_by_key(|(generation, _)| *generation);
+        roots.into_iter().map(|(_, pem)| pem).collect()
     }
 }
 
@@ -317,8 +317,8 @@ mod tests {
             (Some((Compromised, Reissuing)), (NEW, "new"), &[], "oldnew"),
         ] {
             let cluster = cluster(change);
-            let now = cluster.signer();
-            assert_eq!((now.generation, now.certificate), signer, "{change:?}");
+            let actual = cluster.signer();
+            assert_eq!((actual.generation, actual.certificate), signer, "{change:?}");
             assert_eq!(cluster.links(), links, "{change:?}");
             assert_eq!(cluster.bundle(), bundle, "{change:?}");
         }
@@ -326,22 +326,22 @@ mod tests {
 
     #[test]
     fn cluster_values_have_distinct_seal_contexts() {
-        let places = |cluster: &Cluster| {
-            let own = cluster.own().map(|(at, context, _)| (at, context.kind, context.version));
-            own.collect::<Vec<_>>()
+        let locations = |cluster: &Cluster| {
+            let values = cluster.own().map(|(location, context, _)| (location, context.kind, context.version));
+            values.collect::<Vec<_>>()
         };
-        let one = |kind| (SealedAt::Own(kind), kind, 1);
-        let tokens = [one(Kind::WorkerToken), one(Kind::ManagerToken)];
-        let still = cluster(None);
+        let location_of = |kind| (SealedAt::Own(kind), kind, 1);
+        let tokens = [location_of(Kind::WorkerToken), location_of(Kind::ManagerToken)];
+        let stable = cluster(None);
         let first = (SealedAt::Root(Generation(1)), Kind::RootKey, 1);
-        assert_eq!(places(&still), [&[first][..], &tokens].concat());
-        let mut changing = cluster(Some((RotationMode::Careful, Phase::Trusting)));
+        assert_eq!(locations(&stable), [&[first][..], &tokens].concat());
+        let mut rotating = cluster(Some((RotationMode::Careful, Phase::Trusting)));
         let next = (SealedAt::Root(NEW), Kind::RootKey, 2);
-        assert_eq!(places(&changing), [&[first, next][..], &tokens].concat());
+        assert_eq!(locations(&rotating), [&[first, next][..], &tokens].concat());
         for (generation, nonce) in [(1, Some(0)), (2, Some(9)), (3, None)] {
             let generation = Generation(generation);
-            assert_eq!(changing.root(generation).and_then(|root| Some(root.key?.nonce[0])), nonce);
-            assert_eq!(changing.root_key_mut(generation).map(|key| key.nonce[0]), nonce);
+            assert_eq!(rotating.root(generation).and_then(|root| Some(root.key?.nonce[0])), nonce);
+            assert_eq!(rotating.root_key_mut(generation).map(|key| key.nonce[0]), nonce);
         }
     }
 }

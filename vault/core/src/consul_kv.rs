@@ -55,9 +55,9 @@ impl Rights {
     /// Checks that the caller has a right on some key under `path`, whether or not it exists.
     /// Otherwise a client that has lost its right would conclude that its keys were deleted.
     pub fn require_some_key(&self, verb: Verb, path: &Folded) -> Result<(), AccessRefusal> {
-        let mut within =
-            self.bindings().filter(|one| one.names.as_str().starts_with(path.as_str()));
-        if within.any(|one| one.role.has(verb, Kind::Config)) {
+        let mut bindings =
+            self.bindings().filter(|binding| binding.names.as_str().starts_with(path.as_str()));
+        if bindings.any(|binding| binding.role.has(verb, Kind::Config)) {
             return Ok(());
         }
         self.require(&RequiredRight::new(verb, Kind::Config, format!("{path}*")))

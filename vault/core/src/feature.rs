@@ -50,8 +50,8 @@ pub fn needed_to_apply(action: &Action) -> Level {
 }
 
 impl fmt::Display for Level {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(out)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
     }
 }
 
@@ -73,7 +73,7 @@ pub fn permit(needed: Level, level: Level) -> Result<(), LevelTooLow> {
 /// Returns the highest feature level that every member supports, or the current level if that is
 /// higher.
 pub fn next_level(current: Level, members: &[Level]) -> Level {
-    members.iter().copied().min().map_or(current, |least| least.max(current))
+    members.iter().copied().min().map_or(current, |lowest| lowest.max(current))
 }
 
 #[cfg(test)]
@@ -99,11 +99,11 @@ mod tests {
 
     #[test]
     fn command_above_the_cluster_level_is_rejected() {
-        for (needed, level, may) in [(1, 1, true), (2, 2, true), (1, 2, true), (2, 1, false)] {
-            assert_eq!(permit(Level(needed), Level(level)).is_ok(), may, "{needed} at {level}");
+        for (needed, level, is_allowed) in [(1, 1, true), (2, 2, true), (1, 2, true), (2, 1, false)] {
+            assert_eq!(permit(Level(needed), Level(level)).is_ok(), is_allowed, "{needed} at {level}");
         }
-        let refused = permit(Level(2), Level(1)).unwrap_err().to_string();
+        let message = permit(Level(2), Level(1)).unwrap_err().to_string();
         let expected = "this operation requires feature level 2, but the cluster is at level 1.";
-        assert!(refused.starts_with(expected));
+        assert!(message.starts_with(expected));
     }
 }

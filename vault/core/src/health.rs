@@ -95,8 +95,8 @@ impl ManagerFacts {
     }
 
     fn late_secs(expiry_secs: u64, lifetime_secs: u64) -> u64 {
-        let share = lifetime_secs.saturating_mul(15).div_euclid(100);
-        expiry_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
+        let margin_secs = lifetime_secs.saturating_mul(15).div_euclid(100);
+        expiry_secs.saturating_sub(margin_secs.min(CERTIFICATE_WARN_SECS))
     }
 }
 
@@ -208,46 +208,46 @@ pub struct Warning {
 /// Returns all warnings, urgent ones first. If all managers can reach each other, they all return
 /// the same list.
 pub fn warnings(facts: &Facts) -> Vec<Warning> {
-    let mut all = Vec::new();
-    raft::consensus(facts, &mut all);
-    raft::managers(facts, &mut all);
-    raft::membership(&facts.membership_view, &mut all);
-    raft::unlock_key(facts, &mut all);
-    unlock::missing_commands(facts, &mut all);
-    certificates(facts, &mut all);
-    clocks(facts, &mut all);
-    time::warn(&facts.time, &mut all);
-    divergence::states(facts, &mut all);
-    backups(facts, &mut all);
-    webhook::warn(facts, &mut all);
-    audit(facts, &mut all);
-    engines(facts, &mut all);
-    stored_certificates(facts, &mut all);
-    expiry::warn(&facts.expiry, &mut all);
-    services(&facts.services, &mut all);
-    rotation::warn(&facts.rotations, &mut all);
-    certificates::warn(&facts.certificates, &mut all);
-    delivery::warn(&facts.delivery, &mut all);
-    let mut own = own_warnings(facts);
-    own.extend(facts.peer_warnings.iter().cloned());
-    own.sort_by(|one, other| (&one.text, &one.topic.id).cmp(&(&other.text, &other.topic.id)));
-    own.dedup_by(|one, other| one.text == other.text);
-    all.append(&mut own);
-    all.sort_by_key(|warning| !warning.is_urgent);
-    all
+    let mut warnings = Vec::new();
+    raft::consensus(facts, &mut warnings);
+    raft::managers(facts, &mut warnings);
+    raft::membership(&facts.membership_view, &mut warnings);
+    raft::unlock_key(facts, &mut warnings);
+    unlock::missing_commands(facts, &mut warnings);
+    certificates(facts, &mut warnings);
+    clocks(facts, &mut warnings);
+    time::warn(&facts.time, &mut warnings);
+    divergence::states(facts, &mut warnings);
+    backups(facts, &mut warnings);
+    webhook::warn(facts, &mut warnings);
+    audit(facts, &mut warnings);
+    engines(facts, &mut warnings);
+    stored_certificates(facts, &mut warnings);
+    expiry::warn(&facts.expiry, &mut warnings);
+    services(&facts.services, &mut warnings);
+    rotation::warn(&facts.rotations, &mut warnings);
+    certificates::warn(&facts.certificates, &mut warnings);
+    delivery::warn(&facts.delivery, &mut warnings);
+    let mut local = own_warnings(facts);
+    local.extend(facts.peer_warnings.iter().cloned());
+    local.sort_by(|a, b| (&a.text, &a.topic.id).cmp(&(&b.text, &b.topic.id)));
+    local.dedup_by(|a, b| a.text == b.text);
+    warnings.append(&mut local);
+    warnings.sort_by_key(|warning| !warning.is_urgent);
+    warnings
 }
 
 /// Returns warnings about problems that only this manager can see. Other managers fetch and display
 /// them too, so each warning includes this manager's name.
 pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
-    let mut all = Vec::new();
-    resources(facts, &mut all);
-    divergence::conflict(facts, &mut all);
-    forged(facts, &mut all);
-    unlock::own_command(facts, &mut all);
-    audit_sinks(facts, &mut all);
-    api(&facts.hostname, &facts.api, &mut all);
-    all
+    let mut warnings = Vec::new();
+    resources(facts, &mut warnings);
+    divergence::conflict(facts, &mut warnings);
+    forged(facts, &mut warnings);
+    unlock::own_command(facts, &mut warnings);
+    audit_sinks(facts, &mut warnings);
+    api(&facts.hostname, &facts.api, &mut warnings);
+    warnings
 }
 
 fn warning(
@@ -259,10 +259,10 @@ fn warning(
     Warning { text: text.into(), hint: hint.into(), is_urgent, topic }
 }
 
-fn resources(facts: &Facts, all: &mut Vec<Warning>) {
+fn resources(facts: &Facts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     if facts.disk_hangs {
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!("the disk of manager {name} is not responding"),
             format!("check the kernel log on {name}; cofferd exits automatically after 30 s"),
@@ -270,7 +270,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
         ));
     }
     if facts.disk_free < facts.disk_reserve {
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!(
                 "the disk of manager {name} is nearly full: only {} MiB is free, so it rejects changes",
@@ -282,7 +282,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
     }
     let used = facts.memory_used;
     if used >= facts.memory_budget {
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!(
                 "secrets, configs and services fill the memory budget of {} bytes",
@@ -292,7 +292,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
             Topic::on("memory-full", name),
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!(
                 "secrets, configs and services use {}% of the memory budget of {} bytes",
@@ -305,9 +305,9 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-fn forged(facts: &Facts, all: &mut Vec<Warning>) {
+fn forged(facts: &Facts, warnings: &mut Vec<Warning>) {
     if let Some(node) = &facts.forged {
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
             "run coffer cluster ca --rotate --compromised, then investigate how the key leaked",
@@ -316,9 +316,9 @@ fn forged(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
+fn certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
     if facts.is_root_known_to_former {
-        all.push(warning(
+        warnings.push(warning(
             false,
             "the disk of a former manager still holds the CA's key",
             "run coffer cluster ca --rotate to replace that key",
@@ -326,7 +326,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         ));
     }
     if facts.is_api_root_known_to_former {
-        all.push(warning(
+        warnings.push(warning(
             false,
             "anyone with a former manager's disk can impersonate a manager to users who log in",
             "run coffer access login-line --rotate, then send everyone the line it prints",
@@ -334,29 +334,29 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         ));
     }
     for manager in &facts.managers {
-        let left = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
+        let left_secs = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
         if facts.now_secs > manager.certificate_late_secs() {
             let name = &manager.hostname;
-            all.push(warning(
-                left == 0,
-                if left == 0 {
+            warnings.push(warning(
+                left_secs == 0,
+                if left_secs == 0 {
                     format!("the certificate of manager {name} has expired")
                 } else {
-                    format!("the certificate of manager {name} expires in {}", approximate(left))
+                    format!("the certificate of manager {name} expires in {}", approximate(left_secs))
                 },
                 format!("check the cofferd log on {name}"),
                 Topic::on("certificate-expiry", name),
             ));
         }
     }
-    let left = facts.root_expiry_secs.saturating_sub(facts.now_secs);
-    if left < ROOT_WARN_SECS {
-        all.push(warning(
-            left == 0,
-            if left == 0 {
+    let left_secs = facts.root_expiry_secs.saturating_sub(facts.now_secs);
+    if left_secs < ROOT_WARN_SECS {
+        warnings.push(warning(
+            left_secs == 0,
+            if left_secs == 0 {
                 "the root certificate has expired".to_owned()
             } else {
-                format!("the root certificate expires in {}", approximate(left))
+                format!("the root certificate expires in {}", approximate(left_secs))
             },
             "rotate the root CA: coffer cluster ca --rotate",
             Topic::of("root-expiry"),
@@ -364,33 +364,33 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-fn backups(facts: &Facts, all: &mut Vec<Warning>) {
+fn backups(facts: &Facts, warnings: &mut Vec<Warning>) {
     let now = facts.time.now;
-    let host = |id: NodeId| {
-        let known = facts.managers.iter().find(|one| one.node == Some(id));
-        known.map_or_else(|| id.to_string(), |one| one.hostname.clone())
+    let hostname_of = |id: NodeId| {
+        let manager = facts.managers.iter().find(|manager| manager.node == Some(id));
+        manager.map_or_else(|| id.to_string(), |manager| manager.hostname.clone())
     };
     let age_secs = now.secs().saturating_sub(facts.founded_secs);
     if facts.backups.schedule.is_none() && age_secs >= NO_BACKUPS_WARN_SECS {
-        all.push(warning(
+        warnings.push(warning(
             false,
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
             "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path",
             Topic::of("no-backups"),
         ));
     }
-    if let Some(late) = facts.backups.late_secs(now) {
-        all.push(warning(
+    if let Some(late_secs) = facts.backups.late_secs(now) {
+        warnings.push(warning(
             true,
-            format!("the next backup is {} minutes late", late.div_euclid(60)),
+            format!("the next backup is {} minutes late", late_secs.div_euclid(60)),
             "check the last failure in coffer status; in the meantime, run: coffer backup save",
             Topic::of("backup-late"),
         ));
     }
     if let Some(failed) = &facts.backups.failed {
-        let host = host(failed.node);
+        let host = hostname_of(failed.node);
         let reason = &failed.reason;
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.consecutive),
             format!("check the backup directory on {host}; the backup is retried automatically"),
@@ -401,8 +401,8 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
 
 /// Warns about lost or modified audit records. These warnings are not urgent, because the cluster
 /// still works and an operator has no way to clear them.
-fn audit(facts: &Facts, all: &mut Vec<Warning>) {
-    for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.time.now.secs())) {
+fn audit(facts: &Facts, warnings: &mut Vec<Warning>) {
+    for finding in facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.time.now.secs())) {
         let name = &finding.hostname;
         let log = finding.log.name();
         let loss = finding.loss;
@@ -414,7 +414,7 @@ fn audit(facts: &Facts, all: &mut Vec<Warning>) {
                 "unless you did this, treat the machine as compromised; to see the other managers' copies, run: coffer audit --since 7d"
             }
         };
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("the audit log '{log}' of manager {name} {loss}"),
             hint,
@@ -426,22 +426,22 @@ fn audit(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-fn audit_sinks(facts: &Facts, all: &mut Vec<Warning>) {
+fn audit_sinks(facts: &Facts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
-    for SinkFacts { name: sink, trouble, .. } in &facts.audit_sinks {
-        let Some(trouble) = trouble else { continue };
-        all.push(warning(
+    for SinkFacts { name: sink, trouble: problem, .. } in &facts.audit_sinks {
+        let Some(problem) = problem else { continue };
+        warnings.push(warning(
             false,
-            format!("the audit {sink} of manager {name} is incomplete: {trouble}"),
+            format!("the audit {sink} of manager {name} is incomplete: {problem}"),
             format!("check --audit-{sink} on {name}; it automatically catches up on any records that are still retained"),
             Topic::on("audit-sink", &format!("{sink}/{name}")),
         ));
     }
 }
 
-fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
+fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
     if let Some(problem) = &facts.listen_problem {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("manager {name} cannot use the API port's address: {problem}"),
             "the manager keeps trying; free the port, or choose another: coffer cluster update --api-addr IP:PORT",
@@ -449,7 +449,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         ));
     }
     if let Some(problem) = &facts.discovery_problem {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("manager {name} cannot serve Consul's API or DNS: {problem}"),
             "the manager keeps trying; free the port, or choose another with --consul-addr or --dns-addr",
@@ -457,107 +457,107 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         ));
     }
     if let Some(problem) = &facts.pair_problem {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("manager {name} cannot load the API port's new certificate: {problem}"),
             "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer cluster api",
             Topic::on("api-certificate", name),
         ));
     }
-    if let Some(trouble) = &facts.trouble {
-        all.push(warning(
+    if let Some(problem) = &facts.trouble {
+        warnings.push(warning(
             false,
             format!(
-                "manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {trouble}"
+                "manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {problem}"
             ),
             "fix the files; they are reloaded automatically",
             Topic::on("tls-files", name),
         ));
     }
-    let shown: Vec<&str> =
+    let clients: Vec<&str> =
         facts.without_purpose.iter().take(CLIENTS_SHOWN).map(String::as_str).collect();
-    if !shown.is_empty() {
-        let more = match facts.without_purpose.len().saturating_sub(CLIENTS_SHOWN) {
+    if !clients.is_empty() {
+        let suffix = match facts.without_purpose.len().saturating_sub(CLIENTS_SHOWN) {
             0 => String::new(),
-            more => format!(" and {more} more"),
+            omitted => format!(" and {omitted} more"),
         };
-        let shown = shown.join(", ");
-        all.push(warning(
+        let clients = clients.join(", ");
+        warnings.push(warning(
             false,
-            format!("manager {name} accepts client certificates without an extended key usage: {shown}{more}"),
+            format!("manager {name} accepts client certificates without an extended key usage: {clients}{suffix}"),
             "reissue them with extendedKeyUsage=clientAuth (docs/how-to/docker.md); until then, a server certificate from the same CA could also be used",
             Topic::on("client-key-usage", name),
         ));
     }
 }
 
-fn engines(facts: &Facts, all: &mut Vec<Warning>) {
+fn engines(facts: &Facts, warnings: &mut Vec<Warning>) {
     let names = &facts.silent_engines;
     if names.is_empty() {
         return;
     }
-    let named = first_of(names, ENGINES_NAMED_MAX);
-    all.push(warning(
+    let list = first_of(names, ENGINES_NAMED_MAX);
+    warnings.push(warning(
         true,
-        format!("the Docker Engine is not responding on {named}: no containers can start there"),
-        format!("check dockerd on {named}; containers will start there again once it responds"),
+        format!("the Docker Engine is not responding on {list}: no containers can start there"),
+        format!("check dockerd on {list}; containers will start there again once it responds"),
         Topic::listing("engines-down", names),
     ));
 }
 
 /// Warns about failing services. This is not urgent, because one broken application must not mask a
 /// failure of the cluster itself.
-fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
-    if let Some(first) = troubles.crashing.first() {
-        let named = first_of(&troubles.crashing, SERVICES_SHOWN);
-        all.push(warning(
+fn services(problems: &ServiceTroubles, warnings: &mut Vec<Warning>) {
+    if let Some(first) = problems.crashing.first() {
+        let list = first_of(&problems.crashing, SERVICES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("tasks of these services keep failing: {named}"),
+            format!("tasks of these services keep failing: {list}"),
             format!("see why: coffer service ps {first}, and coffer service logs {first}"),
-            Topic::listing("services-failing", &troubles.crashing),
+            Topic::listing("services-failing", &problems.crashing),
         ));
     }
-    if let Some(first) = troubles.short.first() {
-        let named = first_of(&troubles.short, SERVICES_SHOWN);
-        all.push(warning(
+    if let Some(first) = problems.short.first() {
+        let list = first_of(&problems.short, SERVICES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("these services have had too few running tasks for over a minute: {named}"),
+            format!("these services have had too few running tasks for over a minute: {list}"),
             format!("see what they are waiting for: coffer service ps {first}"),
-            Topic::listing("services-short", &troubles.short),
+            Topic::listing("services-short", &problems.short),
         ));
     }
 }
 
-/// Lists up to `most` names, followed by a count of the rest.
-pub(crate) fn first_of(names: &[String], most: usize) -> String {
-    let more = names.len().saturating_sub(most);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    names.iter().take(most).map(String::as_str).collect::<Vec<_>>().join(", ") + &more
+/// Lists up to `max` names, followed by a count of the rest.
+pub(crate) fn first_of(names: &[String], max: usize) -> String {
+    let omitted = names.len().saturating_sub(max);
+    let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
+    names.iter().take(max).map(String::as_str).collect::<Vec<_>>().join(", ") + &suffix
 }
 
 /// Warns about expiring stored certificates. This is not urgent, because the cluster itself does
 /// not depend on them.
-fn stored_certificates(facts: &Facts, all: &mut Vec<Warning>) {
-    let late = facts.stored_certificates.iter().filter(|one| facts.now_secs > one.late_secs());
-    let late = late.map(|one| (one.validity.not_after_secs, one.object.as_str()));
-    let mut late: Vec<(u64, &str)> = late.collect();
-    late.sort_unstable();
-    if late.is_empty() {
+fn stored_certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
+    let expiring = facts.stored_certificates.iter().filter(|stored| facts.now_secs > stored.late_secs());
+    let expiring = expiring.map(|stored| (stored.validity.not_after_secs, stored.object.as_str()));
+    let mut expiring: Vec<(u64, &str)> = expiring.collect();
+    expiring.sort_unstable();
+    if expiring.is_empty() {
         return;
     }
-    let named = late.iter().take(CERTIFICATES_SHOWN);
-    let named: Vec<String> =
-        named.map(|(expiry_secs, object)| format!("{object} on {}", day(*expiry_secs))).collect();
-    let more = match late.len().saturating_sub(CERTIFICATES_SHOWN) {
+    let list = expiring.iter().take(CERTIFICATES_SHOWN);
+    let list: Vec<String> =
+        list.map(|(expiry_secs, object)| format!("{object} on {}", day(*expiry_secs))).collect();
+    let suffix = match expiring.len().saturating_sub(CERTIFICATES_SHOWN) {
         0 => String::new(),
-        more => format!(" and {more} more"),
+        omitted => format!(" and {omitted} more"),
     };
-    let named = named.join(", ") + &more;
-    all.push(warning(
+    let list = list.join(", ") + &suffix;
+    warnings.push(warning(
         false,
-        format!("certificates in secrets or configs expire soon or have expired: {named}"),
+        format!("certificates in secrets or configs expire soon or have expired: {list}"),
         "renew them, then store the new ones: coffer secret rotate NAME FILE",
-        Topic::listing("stored-certificates", late.iter().map(|(_, object)| object)),
+        Topic::listing("stored-certificates", expiring.iter().map(|(_, object)| object)),
     ));
 }
 
@@ -566,28 +566,28 @@ fn day(secs: u64) -> String {
     format!("{:.10}", Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)).to_string())
 }
 
-fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
-    let known = facts.managers.iter().enumerate();
-    let known = known.filter_map(|(place, one)| Some((place, one.clock?)));
-    let known: BTreeMap<usize, ClockOffset> = known.collect();
-    for (place, off) in relative_to_median(&known) {
-        let Some(manager) = facts.managers.get(place) else { continue };
-        if off.at_least_ns() < CLOCK_WARN_NS {
+fn clocks(facts: &Facts, warnings: &mut Vec<Warning>) {
+    let offsets = facts.managers.iter().enumerate();
+    let offsets = offsets.filter_map(|(index, manager)| Some((index, manager.clock?)));
+    let offsets: BTreeMap<usize, ClockOffset> = offsets.collect();
+    for (index, offset) in relative_to_median(&offsets) {
+        let Some(manager) = facts.managers.get(index) else { continue };
+        if offset.at_least_ns() < CLOCK_WARN_NS {
             continue;
         }
         let name = &manager.hostname;
-        let by = seconds(off);
-        let way = if off.ahead_ns > 0 { "ahead of" } else { "behind" };
+        let skew = seconds(offset);
+        let direction = if offset.ahead_ns > 0 { "ahead of" } else { "behind" };
         // With two clocks, either could be wrong. Sort the names so that both managers report the
         // same text.
         let first = name.min(&facts.hostname);
         let second = name.max(&facts.hostname);
-        all.push(warning(
-            off.at_least_ns() >= CLOCK_BAD_NS,
-            if known.len() < 3 {
-                format!("the clocks of managers {first} and {second} are {by} s apart")
+        warnings.push(warning(
+            offset.at_least_ns() >= CLOCK_BAD_NS,
+            if offsets.len() < 3 {
+                format!("the clocks of managers {first} and {second} are {skew} s apart")
             } else {
-                format!("the clock of manager {name} is {by} s {way} the others'")
+                format!("the clock of manager {name} is {skew} s {direction} the others'")
             },
             "synchronize the clock with NTP; run coffer doctor on that machine to check it",
             Topic::of("clock-skew"),
@@ -596,8 +596,8 @@ fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
 }
 
 /// Formats an offset in seconds, with one decimal place.
-fn seconds(off: ClockOffset) -> String {
-    let tenths = off.ahead_ns.unsigned_abs().div_euclid(100_000_000);
+fn seconds(offset: ClockOffset) -> String {
+    let tenths = offset.ahead_ns.unsigned_abs().div_euclid(100_000_000);
     format!("{}.{}", tenths.div_euclid(10), tenths.rem_euclid(10))
 }
 

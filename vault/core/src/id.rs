@@ -25,7 +25,7 @@ impl ObjectId {
             *first |= 0x80;
         }
         let mut limbs = [0_u32; 5];
-        let (first, rest) = entropy.split_first().map_or((0, &[][..]), |(f, rest)| (*f, rest));
+        let (first, rest) = entropy.split_first().map_or((0, &[][..]), |(first, rest)| (*first, rest));
         let words = rest.as_chunks().0.iter().map(|word| u32::from_be_bytes(*word));
         for (limb, word) in limbs.iter_mut().zip([u32::from(first)].into_iter().chain(words)) {
             *limb = word;
@@ -33,16 +33,16 @@ impl ObjectId {
         // A 136-bit number with its top bit set has 27 base-36 digits. The ID omits the first and
         // the last digit.
         let mut digits = [0_u8; 27];
-        for five in digits.rchunks_mut(5) {
-            let mut rest = divide(&mut limbs);
-            for digit in five.iter_mut().rev() {
-                *digit = u8::try_from(rest.wrapping_rem(36)).unwrap_or_default();
-                rest = rest.wrapping_div(36);
+        for chunk in digits.rchunks_mut(5) {
+            let mut remainder = divide(&mut limbs);
+            for digit in chunk.iter_mut().rev() {
+                *digit = u8::try_from(remainder.wrapping_rem(36)).unwrap_or_default();
+                remainder = remainder.wrapping_div(36);
             }
         }
         let mut text = [0_u8; LEN];
-        for (place, digit) in text.iter_mut().zip(digits.iter().skip(1)) {
-            *place = DIGITS.get(usize::from(*digit)).copied().unwrap_or(b'0');
+        for (byte, digit) in text.iter_mut().zip(digits.iter().skip(1)) {
+            *byte = DIGITS.get(usize::from(*digit)).copied().unwrap_or(b'0');
         }
         Self(text)
     }
@@ -76,14 +76,14 @@ impl ObjectId {
 }
 
 impl fmt::Display for ObjectId {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.as_str())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
     }
 }
 
 impl fmt::Debug for ObjectId {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.as_str())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
     }
 }
 
@@ -91,14 +91,14 @@ impl fmt::Debug for ObjectId {
 /// digits.
 fn divide(number: &mut [u32; 5]) -> u64 {
     const FIVE_DIGITS: u64 = 36_u64.pow(5);
-    let mut rest = 0_u64;
+    let mut remainder = 0_u64;
     for limb in number {
         // The value is below 36^5 * 2^32, so nothing overflows and the quotient fits in a limb.
-        let value = rest.wrapping_shl(32) | u64::from(*limb);
+        let value = remainder.wrapping_shl(32) | u64::from(*limb);
         *limb = u32::try_from(value.wrapping_div(FIVE_DIGITS)).unwrap_or(u32::MAX);
-        rest = value.wrapping_rem(FIVE_DIGITS);
+        remainder = value.wrapping_rem(FIVE_DIGITS);
     }
-    rest
+    remainder
 }
 
 /// Defines a typed ID for one kind of object.
@@ -172,14 +172,14 @@ mod tests {
 
     #[test]
     fn entropy_becomes_25_characters_of_base_36() {
-        let mut counting = [0_u8; ENTROPY_BYTES];
-        for (place, value) in counting.iter_mut().zip(0_u8..) {
-            *place = value;
+        let mut ascending = [0_u8; ENTROPY_BYTES];
+        for (byte, value) in ascending.iter_mut().zip(0_u8..) {
+            *byte = value;
         }
         for (entropy, expected) in [
             ([0_u8; ENTROPY_BYTES], "hvy0lj3x0b883f8e30fyp2172"),
             ([0xff; ENTROPY_BYTES], "zrw1727u0mgg6ugs60vxe42e4"),
-            (counting, "hw05xdvcpbrfi4jekqvbjy4b2"),
+            (ascending, "hw05xdvcpbrfi4jekqvbjy4b2"),
         ] {
             let id = ObjectId::from_entropy(entropy);
             assert_eq!(id.as_str(), expected, "{entropy:?}");
@@ -214,8 +214,8 @@ mod tests {
             ("abcdefghijklmnopqrstuvwxy", Some("abcdefghijklmnopqrstuvwxy")),
             ("abcdefghijklmnopqrstuvwxyz", None),
         ] {
-            let found = ObjectId::first_with_prefix(prefix);
-            assert_eq!(found.as_ref().map(ObjectId::as_str), first, "{prefix}");
+            let actual = ObjectId::first_with_prefix(prefix);
+            assert_eq!(actual.as_ref().map(ObjectId::as_str), first, "{prefix}");
         }
     }
 }

@@ -74,8 +74,8 @@ pub fn as_raw(
     Ok(raw)
 }
 
-pub(crate) fn invalid(why: impl fmt::Display) -> AccessRefusal {
-    RefusalKind::Invalid.because(why.to_string())
+pub(crate) fn invalid(reason: impl fmt::Display) -> AccessRefusal {
+    RefusalKind::Invalid.because(reason.to_string())
 }
 
 /// The first segment of a path, or `coffer` for plain names.

@@ -68,12 +68,12 @@ mod tests {
 
     #[test]
     fn label_limits_are_enforced() {
-        let of = |bytes| Labels::parse([("key".to_owned(), "v".repeat(bytes - 3))].into());
-        let most = of(LABEL_BYTES_MAX).unwrap();
-        assert_eq!(most.as_map()["key"].len(), LABEL_BYTES_MAX - 3);
+        let with_size = |bytes| Labels::parse([("key".to_owned(), "v".repeat(bytes - 3))].into());
+        let largest = with_size(LABEL_BYTES_MAX).unwrap();
+        assert_eq!(largest.as_map()["key"].len(), LABEL_BYTES_MAX - 3);
         let bytes = LABEL_BYTES_MAX + 1;
-        assert_eq!(of(bytes), Err(LabelsError::Long { bytes }));
-        let many = (0..=LABELS_MAX).map(|number| (number.to_string(), String::new()));
-        assert_eq!(Labels::parse(many.collect()), Err(LabelsError::Many(LABELS_MAX + 1)));
+        assert_eq!(with_size(bytes), Err(LabelsError::Long { bytes }));
+        let too_many = (0..=LABELS_MAX).map(|number| (number.to_string(), String::new()));
+        assert_eq!(Labels::parse(too_many.collect()), Err(LabelsError::Many(LABELS_MAX + 1)));
     }
 }

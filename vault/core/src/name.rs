@@ -63,11 +63,11 @@ impl SecretName {
         if text.is_empty() {
             return Err(NameError::Missing);
         }
-        let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        let fits = text.len() <= NAME_BYTES_MAX
-            && text.bytes().all(inner)
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_valid = text.len() <= NAME_BYTES_MAX
+            && text.bytes().all(is_allowed)
             && starts_and_ends(text, |byte| byte.is_ascii_alphanumeric());
-        if fits { Ok(Self(text.into())) } else { Err(NameError::NotASecretName) }
+        if is_valid { Ok(Self(text.into())) } else { Err(NameError::NotASecretName) }
     }
 
     /// Returns whether the name is a path rather than a plain name.
@@ -115,9 +115,9 @@ impl ServiceName {
         if text.is_empty() {
             return Err(NameError::ServiceMissing);
         }
-        let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-        let ends = starts_and_ends(text, |byte| byte.is_ascii_alphanumeric());
-        if !text.bytes().all(inner) || !ends {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let has_valid_ends = starts_and_ends(text, |byte| byte.is_ascii_alphanumeric());
+        if !text.bytes().all(is_allowed) || !has_valid_ends {
             return Err(NameError::NotADnsLabel);
         }
         if text.len() > SERVICE_NAME_BYTES_MAX {
@@ -132,9 +132,9 @@ impl ServiceName {
     }
 }
 
-fn starts_and_ends(text: &str, fits: impl Fn(u8) -> bool) -> bool {
+fn starts_and_ends(text: &str, is_allowed: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
-    bytes.first().copied().is_some_and(&fits) && bytes.last().copied().is_some_and(&fits)
+    bytes.first().copied().is_some_and(&is_allowed) && bytes.last().copied().is_some_and(&is_allowed)
 }
 
 /// A name in the form used for comparison: a lowercase plain name, or an unchanged path. Clones
@@ -177,8 +177,8 @@ impl Folded {
 }
 
 impl fmt::Display for Folded {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.text)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 
@@ -223,9 +223,9 @@ impl Target {
         if text.len() > TARGET_BYTES_MAX {
             return Err(TargetError::TooLong);
         }
-        let is_hidden = |part: &str| part.is_empty() || part == "." || part.starts_with("..");
-        let is_path = text.strip_prefix('/').unwrap_or(text).split('/').any(is_hidden);
-        if is_path || text.chars().any(char::is_control) {
+        let is_invalid = |part: &str| part.is_empty() || part == "." || part.starts_with("..");
+        let has_invalid_part = text.strip_prefix('/').unwrap_or(text).split('/').any(is_invalid);
+        if has_invalid_part || text.chars().any(char::is_control) {
             return Err(TargetError::NotAFileName);
         }
         Ok(Self(text.into()))
@@ -257,11 +257,11 @@ pub struct VariableNameError;
 impl VariableName {
     /// Parses a name that every shell accepts.
     pub fn parse(text: &str) -> Result<Self, VariableNameError> {
-        let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-        let fits = text.len() <= VARIABLE_BYTES_MAX
-            && text.bytes().all(is_inner)
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        let is_valid = text.len() <= VARIABLE_BYTES_MAX
+            && text.bytes().all(is_allowed)
             && text.bytes().next().is_some_and(|first| !first.is_ascii_digit());
-        if fits { Ok(Self(text.into())) } else { Err(VariableNameError) }
+        if is_valid { Ok(Self(text.into())) } else { Err(VariableNameError) }
     }
 
     pub fn as_str(&self) -> &str {
@@ -289,10 +289,10 @@ mod tests {
     fn secret_names_follow_swarms_rule() {
         let longest = "a".repeat(64);
         let too_long = "a".repeat(65);
-        for good in ["a", "A-b_c.d", "0", "my.sec_1", longest.as_str()] {
-            assert_eq!(SecretName::parse(good).unwrap().as_str(), good);
+        for valid in ["a", "A-b_c.d", "0", "my.sec_1", longest.as_str()] {
+            assert_eq!(SecretName::parse(valid).unwrap().as_str(), valid);
         }
-        for bad in [
+        for invalid in [
             "-a",
             "a-",
             ".a",
@@ -310,7 +310,7 @@ mod tests {
             "\u{e4}",
             too_long.as_str(),
         ] {
-            assert_eq!(SecretName::parse_plain(bad), Err(NameError::NotASecretName), "{bad:?}");
+            assert_eq!(SecretName::parse_plain(invalid), Err(NameError::NotASecretName), "{invalid:?}");
         }
         assert_eq!(SecretName::parse(""), Err(NameError::Missing));
     }
@@ -356,12 +356,12 @@ mod tests {
     #[test]
     fn variable_names_must_be_valid_in_shells() {
         let longest = "A".repeat(VARIABLE_BYTES_MAX);
-        for good in ["DB", "_", "db_2", longest.as_str()] {
-            assert_eq!(VariableName::parse(good).unwrap().as_str(), good);
+        for valid in ["DB", "_", "db_2", longest.as_str()] {
+            assert_eq!(VariableName::parse(valid).unwrap().as_str(), valid);
         }
         let too_long = format!("{longest}A");
-        for bad in ["", "2", "2DB", "DB-1", "DB=x", "D B", "DB\0", "\u{e4}", too_long.as_str()] {
-            assert_eq!(VariableName::parse(bad), Err(VariableNameError), "{bad:?}");
+        for invalid in ["", "2", "2DB", "DB-1", "DB=x", "D B", "DB\0", "\u{e4}", too_long.as_str()] {
+            assert_eq!(VariableName::parse(invalid), Err(VariableNameError), "{invalid:?}");
         }
     }
 

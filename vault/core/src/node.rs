@@ -238,27 +238,27 @@ impl Node {
 
     /// Returns whether all of the node's self-reported placement attributes are confirmed.
     pub fn is_confirmed(&self) -> bool {
-        let is_its =
-            |known: &ConfirmedAttributes| !known.hostname.is_empty() && *known == self.reported();
-        self.confirmed.as_ref().is_none_or(is_its)
+        let is_current =
+            |confirmed: &ConfirmedAttributes| !confirmed.hostname.is_empty() && *confirmed == self.reported();
+        self.confirmed.as_ref().is_none_or(is_current)
     }
 
     /// Returns whether the node's hostname is confirmed.
     pub fn has_confirmed_hostname(&self) -> bool {
-        let is_its = |known: &ConfirmedAttributes| {
-            !known.hostname.is_empty() && known.hostname == self.hostname
+        let is_current = |confirmed: &ConfirmedAttributes| {
+            !confirmed.hostname.is_empty() && confirmed.hostname == self.hostname
         };
-        self.confirmed.as_ref().is_none_or(is_its)
+        self.confirmed.as_ref().is_none_or(is_current)
     }
 
     /// Returns whether an engine label's value, or its absence, is confirmed.
     pub fn has_confirmed_label(&self, key: &str) -> bool {
-        let is_its = |known: &ConfirmedAttributes| {
-            let known_label = known.labels.as_map().get(key);
+        let is_current = |confirmed: &ConfirmedAttributes| {
+            let confirmed_label = confirmed.labels.as_map().get(key);
             let reported = self.machine.labels.as_map();
-            !known.hostname.is_empty() && known_label == reported.get(key)
+            !confirmed.hostname.is_empty() && confirmed_label == reported.get(key)
         };
-        self.confirmed.as_ref().is_none_or(is_its)
+        self.confirmed.as_ref().is_none_or(is_current)
     }
 
     /// Returns whether a key authenticates this node.
@@ -275,11 +275,11 @@ mod tests {
     fn description_must_be_short_and_printable() {
         let longest = "a".repeat(HOST_BYTES_MAX);
         let too_long = "a".repeat(HOST_BYTES_MAX + 1);
-        let most = MACHINE_LABEL_BYTES_MAX;
+        let max = MACHINE_LABEL_BYTES_MAX;
         let bytes = MACHINE_LABEL_BYTES_MAX + 1;
-        for (os, label_bytes, refused) in [
+        for (os, label_bytes, expected) in [
             ("", 3, None),
-            (longest.as_str(), most, None),
+            (longest.as_str(), max, None),
             (too_long.as_str(), 3, Some(DescriptionError::Text)),
             ("a b", 3, Some(DescriptionError::Text)),
             ("a\n", bytes, Some(DescriptionError::Text)),
@@ -294,7 +294,7 @@ mod tests {
             let labels = BTreeMap::from([("key".to_owned(), "v".repeat(label_bytes - 3))]);
             assert_eq!(
                 reported.with_labels(labels).err(),
-                refused,
+                expected,
                 "{os:?} and {label_bytes} bytes"
             );
         }

@@ -66,7 +66,7 @@ impl Bug {
 
     /// Looks up a bug by name.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.iter().find(|(_, own)| *own == name).map(|(bug, _)| *bug)
+        Self::ALL.iter().find(|(_, bug_name)| *bug_name == name).map(|(bug, _)| *bug)
     }
 }
 

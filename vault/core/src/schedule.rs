@@ -38,20 +38,20 @@ pub struct Plan {
     pub wake_at: Option<Timestamp>,
 }
 
-/// Computes the next plan. `fresh` generates an ID for each new task.
-pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) -> Plan {
+/// Computes the next plan. `new_id` generates an ID for each new task.
+pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -> Plan {
     let live = state.tasks().iter().filter(|task| !task.status.state.has_ended());
-    let takes = |node: &&Arc<Node>| {
+    let accepts_tasks = |node: &&Arc<Node>| {
         let status = node.status;
         let availability = node.availability;
-        let is_open = (status, availability) == (NodeStatus::Ready, Availability::Active);
-        is_open && runs_tasks(node)
+        let is_available = (status, availability) == (NodeStatus::Ready, Availability::Active);
+        is_available && runs_tasks(node)
     };
     let mut planner = Planner {
         state,
         now,
-        fresh,
-        nodes: state.nodes().filter(takes).collect(),
+        fresh: new_id,
+        nodes: state.nodes().filter(accepts_tasks).collect(),
         load: Load::of(live.map(|task| task.node)),
         taken: Reservations::of(state),
         rejecting: RejectingNodes::of(state, now),
@@ -101,9 +101,9 @@ pub fn obstacle(state: &State, service: &Service) -> Option<String> {
         return placement::obstacle(state, service, wanted_tasks(state, service));
     }
     let progress = JobProgress::of(state, service);
-    let to_run = progress.to_run(&service.spec);
-    let is_over = progress.wanted > 0 && to_run == 0;
-    placement::obstacle(state, service, to_run).filter(|_| !is_over)
+    let remaining = progress.to_run(&service.spec);
+    let is_finished = progress.wanted > 0 && remaining == 0;
+    placement::obstacle(state, service, remaining).filter(|_| !is_finished)
 }
 
 /// A slot, which runs one of a service's tasks at a time. It is identified by a number or, for a
@@ -145,26 +145,26 @@ impl<'a> Planner<'a> {
         let live = slots.iter().flat_map(Slot::live);
         // A surplus task that still serves requests holds its node's port.
         let surplus = self.listed(service).filter(|task| task.slot > service.spec.replicas);
-        let mut own = Load::of(live.chain(surplus).map(|task| task.node));
+        let mut service_load = Load::of(live.chain(surplus).map(|task| task.node));
         if service.spec.is_job() {
-            return self.job(service, &slots, &mut own);
+            return self.job(service, &slots, &mut service_load);
         }
-        let grounds = self.grounds(service, &slots);
-        let mut rollout = Rollout::of(service, grounds, &slots, self.now);
-        if let Some(turn) = rollout.turn {
+        let reasons = self.grounds(service, &slots);
+        let mut rollout = Rollout::of(service, reasons, &slots, self.now);
+        if let Some(transition) = rollout.turn {
             let since = service.update.as_ref().map_or(0, |update| update.since);
-            self.push(TaskChange::UpdateTransition(service.id, since, turn));
+            self.push(TaskChange::UpdateTransition(service.id, since, transition));
         }
-        rollout.wake_at.into_iter().for_each(|at| self.wake(at));
+        rollout.wake_at.into_iter().for_each(|time| self.wake(time));
         for slot in &slots {
-            self.slot(service, slot, &mut rollout, &mut own);
+            self.slot(service, slot, &mut rollout, &mut service_load);
         }
     }
 
     fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
         let task = &service.spec.task;
         let placement = &service.spec.placement;
-        let held = || (self.state.initial_versions(task), self.state.values_changed_at(task));
+        let desired_versions = || (self.state.initial_versions(task), self.state.values_changed_at(task));
         // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
         // must be replaced.
         let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
@@ -176,23 +176,23 @@ impl<'a> Planner<'a> {
         let mut misfits = BTreeSet::new();
         if !placement.constraints.is_empty() || !placement.platforms.is_empty() {
             let tasks = slots.iter().flat_map(|slot| &slot.tasks);
-            let found = tasks.filter(|task| {
+            let unsuitable = tasks.filter(|task| {
                 self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
             });
-            misfits.extend(found.map(|task| task.id));
+            misfits.extend(unsuitable.map(|task| task.id));
         }
-        ReplacementReasons { held: follows.then(held), live, misfits }
+        ReplacementReasons { held: follows.then(desired_versions), live, misfits }
     }
 
     /// Returns the slots that should have a task, and discards the tasks in all other slots.
     fn slots(&mut self, service: &Service) -> Vec<Slot<'a>> {
         let spec = &service.spec;
-        let mut places: BTreeMap<(u64, Option<NodeId>), Vec<&'a Arc<Task>>> = BTreeMap::new();
+        let mut by_slot: BTreeMap<(u64, Option<NodeId>), Vec<&'a Arc<Task>>> = BTreeMap::new();
         if spec.is_global() {
-            let fit = self.nodes.iter().filter(|node| spec.admits(node));
-            places.extend(fit.map(|node| ((0, Some(node.id)), Vec::new())));
+            let suitable = self.nodes.iter().filter(|node| spec.admits(node));
+            by_slot.extend(suitable.map(|node| ((0, Some(node.id)), Vec::new())));
         } else {
-            places.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
+            by_slot.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
         }
         let spare = self.spare(service);
         for task in self.state.tasks().of_service(service.id) {
@@ -203,15 +203,15 @@ impl<'a> Planner<'a> {
                 self.eligibility_for(service, task.node) == NodeEligibility::Keeps
                     || spec.is_job() && self.state.node(task.node).is_some()
             };
-            if let Some(tasks) = places.get_mut(&(task.slot, node)) {
+            if let Some(tasks) = by_slot.get_mut(&(task.slot, node)) {
                 tasks.push(task);
             } else if spec.is_global() && task.slot == 0 && stays() {
-                places.insert((0, node), vec![task]);
+                by_slot.insert((0, node), vec![task]);
             } else if spare != Some(task.id) {
                 self.discard(task);
             }
         }
-        let slots = places.into_iter().map(|((number, node), mut tasks)| {
+        let slots = by_slot.into_iter().map(|((number, node), mut tasks)| {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             Slot { number, node, tasks }
         });
@@ -234,7 +234,7 @@ impl<'a> Planner<'a> {
         if service.spec.replicas == 0 || self.now >= until {
             return None;
         }
-        let first = self.listed(service).filter(|it| !it.is_draining).min_by_key(|it| it.slot);
+        let first = self.listed(service).filter(|task| !task.is_draining).min_by_key(|task| task.slot);
         let spare = first.filter(|task| task.slot > service.spec.replicas)?;
         self.wake(until);
         Some(spare.id)
@@ -250,19 +250,19 @@ impl<'a> Planner<'a> {
         service: &Service,
         slot: &Slot<'a>,
         rollout: &mut Rollout<'_>,
-        own: &mut Load,
+        service_load: &mut Load,
     ) {
         self.trim(service, &slot.tasks);
         let (staying, is_ending) = self.classify_tasks(service, slot);
         let Some((newest, older)) = staying.split_last() else {
             // Start the next task only after the previous ones have stopped.
             if !is_ending {
-                self.fill(service, slot, own);
+                self.fill(service, slot, service_load);
             }
             return;
         };
-        let runs = newest.status.state == TaskState::Running;
-        for task in older.iter().filter(|_| runs) {
+        let is_running = newest.status.state == TaskState::Running;
+        for task in older.iter().filter(|_| is_running) {
             self.desire(task, TaskState::Shutdown);
         }
         if !rollout.is_old(newest) || rollout.room == 0 {
@@ -270,9 +270,9 @@ impl<'a> Planner<'a> {
         }
         // If the newest task never started and an older one is still running, stop the newest
         // without waiting.
-        let is_alone = runs || older.is_empty();
+        let is_alone = is_running || older.is_empty();
         let has_begun = match rollout.rules.order {
-            Order::StartFirst if is_alone => self.fill(service, slot, own),
+            Order::StartFirst if is_alone => self.fill(service, slot, service_load),
             Order::StartFirst | Order::StopFirst => {
                 self.desire(newest, TaskState::Shutdown);
                 true
@@ -315,24 +315,24 @@ impl<'a> Planner<'a> {
 
     /// Removes finished tasks beyond the history limit.
     fn trim(&mut self, service: &Service, tasks: &[&Arc<Task>]) {
-        let (kept, fewer_at) = history::kept(self.state, service, tasks, self.now);
-        if let Some(at) = fewer_at {
-            self.wake(at);
+        let (limit, shrinks_at) = history::kept(self.state, service, tasks, self.now);
+        if let Some(time) = shrinks_at {
+            self.wake(time);
         }
         let older = tasks.split_last().map_or(&[][..], |(_, older)| older);
         let ended: Vec<_> = older.iter().filter(|task| task.status.state.has_ended()).collect();
-        let surplus = ended.len().saturating_sub(kept.saturating_sub(1));
+        let surplus = ended.len().saturating_sub(limit.saturating_sub(1));
         for task in ended.into_iter().take(surplus).filter(|task| !job::is_record(service, task)) {
             self.push(TaskChange::Forget(task.id));
         }
     }
 
     /// Creates a slot's next task if the restart policy allows it now. Returns whether it did.
-    fn fill(&mut self, service: &Service, slot: &Slot<'_>, own: &mut Load) -> bool {
+    fn fill(&mut self, service: &Service, slot: &Slot<'_>, service_load: &mut Load) -> bool {
         let last = slot.tasks.last().filter(|task| task.status.state.has_ended());
-        let row = RejectionStreak::of(&slot.tasks);
-        let attempt = last.map_or(Some(0), |last| self.attempt_after(service, last, &row));
-        attempt.is_some_and(|attempt| self.create(service, slot, attempt, &row, own))
+        let streak = RejectionStreak::of(&slot.tasks);
+        let attempt = last.map_or(Some(0), |last| self.attempt_after(service, last, &streak));
+        attempt.is_some_and(|attempt| self.create(service, slot, attempt, &streak, service_load))
     }
 
     /// Returns the next restart attempt number, or `None` if the task should not be restarted yet
@@ -341,14 +341,14 @@ impl<'a> Planner<'a> {
         &mut self,
         service: &Service,
         last: &Task,
-        row: &RejectionStreak,
+        streak: &RejectionStreak,
     ) -> Option<u32> {
         self.desire(last, TaskState::Shutdown);
         // The spec has changed, so the restart policy for the old task does not apply.
         if last.spec_index != service.spec_index {
             return Some(0);
         }
-        let next = restart::after(last, &service.spec.restart_rules(), row.length())?;
+        let next = restart::after(last, &service.spec.restart_rules(), streak.length())?;
         if next.due > self.now {
             self.wake(next.due);
             return None;
@@ -362,33 +362,33 @@ impl<'a> Planner<'a> {
         service: &Service,
         slot: &Slot<'_>,
         attempt: u32,
-        row: &RejectionStreak,
-        own: &mut Load,
+        streak: &RejectionStreak,
+        service_load: &mut Load,
     ) -> bool {
         if self.is_full() {
             return false;
         }
         let task = &service.spec.task;
-        let is_open = |node: &&Arc<Node>| self.taken.lack(node, task).is_none();
+        let has_capacity = |node: &&Arc<Node>| self.taken.lack(node, task).is_none();
         let node = match slot.node {
             Some(node) => {
-                let known = self.nodes.iter().find(|open| open.id == node);
-                known.filter(|node| is_open(node) && service.spec.admits(node)).map(|node| node.id)
+                let available = self.nodes.iter().find(|candidate| candidate.id == node);
+                available.filter(|node| has_capacity(node) && service.spec.admits(node)).map(|node| node.id)
             }
             None => choose(
                 &self.nodes,
                 &service.spec,
-                own,
+                service_load,
                 &self.load,
                 &self.taken,
-                row,
+                streak,
                 &self.rejecting,
             ),
         };
         let Some(node) = node else { return false };
         self.load.add(node);
         self.taken.add(node, task);
-        own.add(node);
+        service_load.add(node);
         let id = (self.fresh)();
         let service = service.id;
         let slot_number = slot.number;
@@ -439,8 +439,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn wake(&mut self, at: Timestamp) {
-        self.plan.wake_at = Some(self.plan.wake_at.map_or(at, |before| before.min(at)));
+    fn wake(&mut self, time: Timestamp) {
+        self.plan.wake_at = Some(self.plan.wake_at.map_or(time, |before| before.min(time)));
     }
 
     fn is_full(&self) -> bool {

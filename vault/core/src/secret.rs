@@ -58,10 +58,10 @@ impl VersionRef {
 }
 
 impl fmt::Display for VersionRef {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Number(number) => number.fmt(out),
-            Self::Label(label) => label.fmt(out),
+            Self::Number(number) => number.fmt(f),
+            Self::Label(label) => label.fmt(f),
         }
     }
 }
@@ -95,8 +95,8 @@ impl VersionLimit {
 
     /// Accepts a limit from 1 to 100.
     pub fn parse(versions: u32) -> Result<Self, VersionLimitError> {
-        let fits = (1..=VERSIONS_KEPT_MAX).contains(&versions);
-        let limit = u8::try_from(versions).ok().filter(|_| fits);
+        let is_valid = (1..=VERSIONS_KEPT_MAX).contains(&versions);
+        let limit = u8::try_from(versions).ok().filter(|_| is_valid);
         limit.map(Self).ok_or(VersionLimitError(versions))
     }
 
@@ -208,7 +208,7 @@ impl Versioned {
 
     /// Returns the labels that point to this version, in sorted order.
     pub fn labels_of(&self, number: u32) -> impl Iterator<Item = &VersionLabel> {
-        self.tags.iter().filter(move |(_, at)| *at == number).map(|(label, _)| label)
+        self.tags.iter().filter(move |(_, target)| *target == number).map(|(label, _)| label)
     }
 
     /// Makes a version current for all tasks. The old current version becomes `previous`.
@@ -261,15 +261,15 @@ impl Versioned {
         if let Some(number) = canary_version {
             moves.insert(Move { label: VersionLabel::current(), number, index });
         }
-        let gone =
+        let moved =
             before.tags.iter().filter(|(label, number)| self.tags.get(label) != Some(*number));
-        for (label, number) in gone {
+        for (label, number) in moved {
             moves.insert(Move { label: label.clone(), number, index });
         }
         if before.standby() != self.standby() {
             moves.insert(Move { label: VersionLabel::standby(), number: before.standby(), index });
         }
-        moves.retain(|one| self.version(one.number).is_some());
+        moves.retain(|label_move| self.version(label_move.number).is_some());
         self.versions.set_moves(moves);
     }
 
@@ -281,7 +281,7 @@ impl Versioned {
         let current = self.current();
         self.change_lifecycle(|lifecycle| lifecycle.destroyed.insert(number, created_at));
         self.versions.retain(|version| version.number != number);
-        self.tags.retain(|at| at != number);
+        self.tags.retain(|target| target != number);
         self.tags.insert(VersionLabel::current(), current);
     }
 
@@ -300,9 +300,9 @@ impl Versioned {
     pub(crate) fn drop_old(&mut self, limit: VersionLimit, is_needed: impl Fn(u32) -> bool) {
         let surplus = self.surplus(limit);
         let tags = &self.tags;
-        let free = |number: &u32| !tags.iter().any(|(_, at)| at == *number) && !is_needed(*number);
+        let is_unused = |number: &u32| !tags.iter().any(|(_, target)| target == *number) && !is_needed(*number);
         let numbers = self.versions.iter().map(|version| version.number);
-        let old: Vec<u32> = numbers.filter(free).take(surplus).collect();
+        let old: Vec<u32> = numbers.filter(is_unused).take(surplus).collect();
         self.versions.retain(|version| !old.contains(&version.number));
     }
 
@@ -318,17 +318,17 @@ impl Versioned {
 /// Estimates the memory usage of an object, excluding its versions.
 pub(crate) fn object_bytes(name: &SecretName, labels: &Labels) -> u64 {
     // The fixed part includes room for a plain name.
-    let path = if name.is_path() { name.as_str().len() } else { 0 };
+    let path_bytes = if name.is_path() { name.as_str().len() } else { 0 };
     labels
         .memory_bytes()
-        .saturating_add(u64::try_from(path).unwrap_or(u64::MAX))
+        .saturating_add(u64::try_from(path_bytes).unwrap_or(u64::MAX))
         .saturating_add(500)
 }
 
 /// Estimates the memory usage of one version.
 pub(crate) fn version_bytes(sealed: &Sealed, form: &Form) -> u64 {
-    let text = u64::try_from(sealed.text.len()).unwrap_or(u64::MAX);
-    text.saturating_add(form.memory_bytes()).saturating_add(100)
+    let text_bytes = u64::try_from(sealed.text.len()).unwrap_or(u64::MAX);
+    text_bytes.saturating_add(form.memory_bytes()).saturating_add(100)
 }
 
 impl Named for Versioned {
@@ -368,8 +368,8 @@ mod tests {
 
     #[test]
     fn version_limit_must_be_in_range() {
-        for (versions, fits) in [(0, false), (1, true), (100, true), (101, false)] {
-            assert_eq!(VersionLimit::parse(versions).is_ok(), fits, "{versions}");
+        for (versions, is_valid) in [(0, false), (1, true), (100, true), (101, false)] {
+            assert_eq!(VersionLimit::parse(versions).is_ok(), is_valid, "{versions}");
         }
         assert_eq!(VersionLimit::parse(VERSIONS_KEPT_MAX), Ok(VersionLimit::MAX));
         assert_eq!(VersionLimit::default().versions(), VERSIONS_KEPT_DEFAULT);

@@ -200,9 +200,9 @@ impl ServiceSpec {
             ("environment entries", self.task.env.len()),
             ("labels", self.labels.as_map().len()),
         ];
-        let most = counts.into_iter().find(|(_, count)| *count > SERVICE_ENTRIES_MAX);
-        if let Some((what, count)) = most {
-            return Err(SpecError::EntriesTooMany { what, count });
+        let oversized = counts.into_iter().find(|(_, count)| *count > SERVICE_ENTRIES_MAX);
+        if let Some((field, count)) = oversized {
+            return Err(SpecError::EntriesTooMany { what: field, count });
         }
         self.task.validate()?;
         self.validate_certificates()?;
@@ -239,8 +239,8 @@ impl ServiceSpec {
 
     /// Returns the effective restart policy. A job's completed tasks are never restarted.
     pub fn restart_rules(&self) -> RestartPolicy {
-        let is_endless = self.restart.condition == RestartCondition::Always;
-        if self.is_job() && is_endless {
+        let always_restarts = self.restart.condition == RestartCondition::Always;
+        if self.is_job() && always_restarts {
             RestartPolicy { condition: RestartCondition::OnFailure, ..self.restart }
         } else {
             self.restart
@@ -282,8 +282,8 @@ impl ServiceSpec {
 
     fn validate_durations(&self) -> Result<(), SpecError> {
         let health = self.task.health.as_ref();
-        let of_health = |time: fn(&Health) -> u64| health.map_or(0, time);
-        let times = [
+        let health_ns = |get: fn(&Health) -> u64| health.map_or(0, get);
+        let durations = [
             ("the stop grace period", self.task.stop.grace_ns),
             ("the restart delay", self.restart.delay_ns),
             ("the restart window", self.restart.window_ns),
@@ -291,13 +291,13 @@ impl ServiceSpec {
             ("the update monitor period", self.update.monitor_ns),
             ("the rollback delay", self.rollback.delay_ns),
             ("the rollback monitor period", self.rollback.monitor_ns),
-            ("the health check interval", of_health(|health| health.interval_ns)),
-            ("the health check timeout", of_health(|health| health.timeout_ns)),
-            ("the health check start period", of_health(|health| health.start_period_ns)),
-            ("the health check start interval", of_health(|health| health.start_interval_ns)),
+            ("the health check interval", health_ns(|health| health.interval_ns)),
+            ("the health check timeout", health_ns(|health| health.timeout_ns)),
+            ("the health check start period", health_ns(|health| health.start_period_ns)),
+            ("the health check start interval", health_ns(|health| health.start_interval_ns)),
         ];
-        match times.into_iter().find(|(_, ns)| *ns > SERVICE_TIME_NS_MAX) {
-            Some((what, ns)) => Err(SpecError::TimeTooLong { what, secs: ns / 1_000_000_000 }),
+        match durations.into_iter().find(|(_, ns)| *ns > SERVICE_TIME_NS_MAX) {
+            Some((field, ns)) => Err(SpecError::TimeTooLong { what: field, secs: ns / 1_000_000_000 }),
             None => Ok(()),
         }
     }
@@ -351,8 +351,8 @@ impl TaskSpec {
         if self.words().any(|word| word.contains('\0')) {
             return Err(SpecError::Nul);
         }
-        let broken = |entry: &String| entry.find('=').is_none_or(|at| at == 0);
-        if let Some(position) = self.env.iter().position(broken) {
+        let is_malformed = |entry: &String| entry.find('=').is_none_or(|index| index == 0);
+        if let Some(position) = self.env.iter().position(is_malformed) {
             return Err(SpecError::Env { position: position.saturating_add(1) });
         }
         let values = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.1));
@@ -451,19 +451,19 @@ impl Service {
     /// Estimates the service's memory usage, including its earlier specs.
     pub fn memory_bytes(&self) -> u64 {
         let specs = [&self.spec].into_iter().chain(self.previous.as_deref());
-        let former = self.former.values().map(|task| task.memory_bytes());
-        specs.map(ServiceSpec::memory_bytes).chain(former).fold(0, u64::saturating_add)
+        let earlier_specs = self.former.values().map(|task| task.memory_bytes());
+        specs.map(ServiceSpec::memory_bytes).chain(earlier_specs).fold(0, u64::saturating_add)
     }
 
     /// Creates a service with no history.
     pub fn first(id: ServiceId, meta: Meta, spec: ServiceSpec) -> Self {
-        let former = BTreeMap::new();
+        let earlier_specs = BTreeMap::new();
         Self {
             id,
             meta,
             spec,
             spec_index: 0,
-            former,
+            former: earlier_specs,
             previous: None,
             update: None,
             changed_by: None,

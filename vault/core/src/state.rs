@@ -237,11 +237,11 @@ impl State {
         let rights = self.rights(command.actor.as_ref(), self.clock);
         let mut attribution =
             command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
-        let answered = command.request.and_then(|id| self.requests.answer(id));
+        let cached = command.request.and_then(|id| self.requests.answer(id));
         #[cfg(debug_assertions)]
-        let answered = answered.filter(|_| !planted::on(Bug::RetryAppliedTwice));
-        if let Some(answer) = answered {
-            return Applied { outcome: answer.clone(), events: Vec::new(), attribution };
+        let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
+        if let Some(outcome) = cached {
+            return Applied { outcome: outcome.clone(), events: Vec::new(), attribution };
         }
         let author = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
         let author = self.schedule_author(&rights, &command.action).or(author);
@@ -252,8 +252,8 @@ impl State {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
         let is_by_root = command.actor.is_some() && rights.is_root();
-        let judged = self.judge_entry(rights, &command.action);
-        let acted = judged.and_then(|rights| {
+        let authorized = self.judge_entry(rights, &command.action);
+        let result = authorized.and_then(|rights| {
             if !is_current_era && command.action.carries_dates() {
                 let text =
                     "the cluster's time was just set back, so nothing was changed: try again";
@@ -264,12 +264,12 @@ impl State {
         if self.nodes.take_catalog_change() {
             self.catalog_index = index;
         }
-        if acted.is_ok() {
+        if result.is_ok() {
             self.canary_authors.extend(canaries);
         }
-        let outcome = acted.unwrap_or_else(Outcome::Refused);
-        let is_answer = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
-        if let Some(id) = command.request.filter(|_| is_answer) {
+        let outcome = result.unwrap_or_else(Outcome::Refused);
+        let is_final = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
+        if let Some(id) = command.request.filter(|_| is_final) {
             self.requests.remember(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
         for event in &mut stamp.events {
@@ -288,12 +288,12 @@ impl State {
     fn create_cluster(
         &mut self,
         stamp: &mut Stamp,
-        first: CreateCluster,
+        create_args: CreateCluster,
     ) -> Result<Outcome, Refusal> {
         if self.cluster.is_some() {
             return Err(Refusal::ClusterExists);
         }
-        let CreateCluster { cluster, node } = first;
+        let CreateCluster { cluster, node } = create_args;
         let id = cluster.id.object();
         stamp.event(ObjectKind::Cluster, EventAction::Create, id, "default");
         stamp.event(
@@ -409,8 +409,8 @@ impl State {
                 }
                 return;
             }
-            TaskChange::UpdateTransition(service, since, turn) => {
-                return self.advance_update(stamp, service, since, turn);
+            TaskChange::UpdateTransition(service, since, transition) => {
+                return self.advance_update(stamp, service, since, transition);
             }
         };
         if let Some(task) = changed {
@@ -423,14 +423,14 @@ impl State {
         let NewTask { id, service: service_id, slot, node, attempt, beside } = new;
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
-        let fits = if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
+        let is_valid_slot = if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
         // Check whether the slot already has a task. Two managers may both briefly act as the
         // leader and try to fill the same slot.
         let is_filled = self.tasks.of_slot(service_id, slot).any(|task| {
-            let is_here = !spec.is_global() || task.node == node;
-            is_here && !task.status.state.has_ended() && !beside.contains(&task.id)
+            let is_same_slot = !spec.is_global() || task.node == node;
+            is_same_slot && !task.status.state.has_ended() && !beside.contains(&task.id)
         });
-        if !fits || is_filled || !self.nodes.contains(&node) || self.tasks.get(id).is_some() {
+        if !is_valid_slot || is_filled || !self.nodes.contains(&node) || self.tasks.get(id).is_some() {
             return None;
         }
         let state = TaskState::Assigned;
@@ -457,8 +457,8 @@ impl State {
         })
     }
 
-    fn report_tasks(&mut self, stamp: &mut Stamp, node: NodeId, all: Vec<TaskReport>) -> Outcome {
-        for report in all {
+    fn report_tasks(&mut self, stamp: &mut Stamp, node: NodeId, reports: Vec<TaskReport>) -> Outcome {
+        for report in reports {
             self.report_task(stamp, node, report);
         }
         Outcome::Done
@@ -468,23 +468,23 @@ impl State {
     /// moves forward.
     fn report_task(&mut self, stamp: &mut Stamp, node: NodeId, report: TaskReport) {
         let TaskReport { task, status, held, seen } = report;
-        let known = self.tasks.get(task).filter(|task| task.node == node);
-        let Some(before) = known.filter(|task| task.status.state <= status.state) else { return };
+        let existing = self.tasks.get(task).filter(|task| task.node == node);
+        let Some(before) = existing.filter(|task| task.status.state <= status.state) else { return };
         let mut after = Task::clone(before);
         if let Some(held) = held.and_then(|held| self.only_granted(before, held)) {
             after.held = held;
             after.seen = before.seen.max(seen.min(stamp.index));
         }
-        let has_moved = before.status.state < status.state;
-        if status.state == TaskState::Running && has_moved {
+        let has_advanced = before.status.state < status.state;
+        if status.state == TaskState::Running && has_advanced {
             after.started = Some(stamp.at);
         }
-        if has_moved {
+        if has_advanced {
             let container = self.container_of(before, &status);
             let container = container.or_else(|| before.status.container.clone());
             after.status = TaskStatus { at: stamp.at, container, ..status };
-            let cut = after.status.error.floor_char_boundary(TASK_ERROR_BYTES_MAX);
-            after.status.error.truncate(cut);
+            let end = after.status.error.floor_char_boundary(TASK_ERROR_BYTES_MAX);
+            after.status.error.truncate(end);
             self.workload_index = stamp.index;
         }
         if after.status.state.has_ended() {

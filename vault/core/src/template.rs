@@ -172,18 +172,18 @@ impl Template {
         Self::parse(text)
     }
 
-    /// Renders the template. If `answers` is `None`, the template can use the task's and node's
+    /// Renders the template. If `resolver` is `None`, the template can use the task's and node's
     /// fields, but not `secret`, `config` or `env`.
     pub fn render(
         &self,
         subject: &Subject<'_>,
-        answers: Option<&mut TemplateResolver<'_>>,
+        resolver: Option<&mut TemplateResolver<'_>>,
         work: &WorkBudget,
     ) -> Result<Vec<u8>, TemplateError> {
         // Charge for the service's labels, because they are copied into the template's input.
         let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
-        Run::of(&self.named, answers, work).fill(&self.nodes, subject.value())
+        Run::of(&self.named, resolver, work).fill(&self.nodes, subject.value())
     }
 }
 
@@ -196,8 +196,8 @@ pub fn render_text(
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    let filled = Template::parse_within(text.as_bytes(), work)?.render(subject, None, work)?;
-    Ok(String::from_utf8_lossy(&filled).into_owned())
+    let rendered = Template::parse_within(text.as_bytes(), work)?.render(subject, None, work)?;
+    Ok(String::from_utf8_lossy(&rendered).into_owned())
 }
 
 impl Subject<'_> {

@@ -26,11 +26,11 @@ impl Timestamp {
         let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
         let [year, month, day] = numbers(date, '-')?;
         let [hour, minute, second] = numbers(time, ':')?;
-        let small = |number: u16| u8::try_from(number).ok();
-        let month = Month::try_from(small(month)?).ok()?;
-        let date = Date::from_calendar_date(year.into(), month, small(day)?).ok()?;
-        let at = date.with_hms(small(hour)?, small(minute)?, small(second)?).ok()?.assume_utc();
-        at.unix_timestamp_nanos().try_into().ok().filter(|_| year < 2262).map(Self)
+        let to_u8 = |number: u16| u8::try_from(number).ok();
+        let month = Month::try_from(to_u8(month)?).ok()?;
+        let date = Date::from_calendar_date(year.into(), month, to_u8(day)?).ok()?;
+        let datetime = date.with_hms(to_u8(hour)?, to_u8(minute)?, to_u8(second)?).ok()?.assume_utc();
+        datetime.unix_timestamp_nanos().try_into().ok().filter(|_| year < 2262).map(Self)
     }
 
     /// Returns the nanoseconds since the Unix epoch.
@@ -142,23 +142,23 @@ pub fn approximate(secs: u64) -> String {
     }
 }
 
-fn numbers(text: &str, between: char) -> Option<[u16; 3]> {
+fn numbers(text: &str, separator: char) -> Option<[u16; 3]> {
     let number = |part: &str| {
         let is_number = part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());
         part.parse().ok().filter(|_| is_number)
     };
-    text.split(between).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
+    text.split(separator).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
 /// Formats as RFC 3339 with all nine fractional digits, so that the strings sort chronologically.
 impl fmt::Display for Timestamp {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = OffsetDateTime::from_unix_timestamp_nanos(self.0.into());
-        let at = at.expect("every timestamp is before the year 9999");
-        let (year, month, day) = at.to_calendar_date();
-        let (hour, minute, second, nanos) = at.to_hms_nano();
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let datetime = OffsetDateTime::from_unix_timestamp_nanos(self.0.into());
+        let datetime = datetime.expect("every timestamp is before the year 9999");
+        let (year, month, day) = datetime.to_calendar_date();
+        let (hour, minute, second, nanos) = datetime.to_hms_nano();
         let month = u8::from(month);
-        write!(out, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
+        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
     }
 }
 
@@ -202,8 +202,8 @@ mod tests {
     #[test]
     fn timestamp_converts_units_and_saturates() {
         for (ns, secs) in [(0, 0), (999_999_999, 0), (1_000_000_000, 1), (2_500_000_000, 2)] {
-            let moment = Timestamp::from_nanos(ns);
-            assert_eq!((moment.nanos(), moment.secs()), (ns, secs));
+            let timestamp = Timestamp::from_nanos(ns);
+            assert_eq!((timestamp.nanos(), timestamp.secs()), (ns, secs));
         }
         assert_eq!(Timestamp::from_nanos(5).plus(7), Timestamp::from_nanos(12));
         assert_eq!(Timestamp::from_nanos(u64::MAX).plus(1), Timestamp::from_nanos(u64::MAX));

@@ -76,27 +76,27 @@ mod tests {
     #[test]
     fn out_of_order_times_add_no_tokens() {
         let mut bucket = TokenBucket::new(Rate { burst: 1, every_secs: 1 }, 100);
-        let taken = [100, 101, 100, 101, 100, 101].into_iter().filter(|now_secs| {
+        let granted = [100, 101, 100, 101, 100, 101].into_iter().filter(|now_secs| {
             let has_tokens = bucket.has_tokens(*now_secs);
             bucket.take(usize::from(has_tokens));
             has_tokens
         });
-        assert_eq!(taken.count(), 2);
+        assert_eq!(granted.count(), 2);
     }
 
     #[test]
     fn bucket_allows_bursts_and_refills_after_being_overdrawn() {
         let mut bucket = TokenBucket::new(Rate { burst: 3, every_secs: 10 }, 100);
-        let mut taken = |now_secs| {
-            let all = (0..10).take_while(|_| {
+        let mut drain = |now_secs| {
+            let granted = (0..10).take_while(|_| {
                 let has_tokens = bucket.has_tokens(now_secs);
                 bucket.take(usize::from(has_tokens));
                 has_tokens
             });
-            all.count()
+            granted.count()
         };
         for (now_secs, expected) in [(100, 3), (109, 0), (110, 1), (125, 1), (130, 1), (999, 3)] {
-            assert_eq!(taken(now_secs), expected, "at {now_secs}");
+            assert_eq!(drain(now_secs), expected, "at {now_secs}");
         }
         bucket.take(2);
         for (now_secs, has_tokens, is_full) in

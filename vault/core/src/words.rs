@@ -5,7 +5,7 @@ use std::fmt::Display;
 /// Quotes `word` for a shell if necessary.
 pub fn quoted(word: impl Display) -> String {
     let word = word.to_string();
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-:@+,=".contains(letter);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:@+,=".contains(c);
     if word.chars().all(is_plain) { word } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
@@ -51,7 +51,7 @@ mod tests {
             ("a'b,c'", &["a'b", "c'"]),
             ("'a,b'c", &["'a", "b'c"]),
         ] {
-            assert_eq!(split(text, '\'', |one| one == ',').collect::<Vec<_>>(), expected, "{text}");
+            assert_eq!(split(text, '\'', |c| c == ',').collect::<Vec<_>>(), expected, "{text}");
         }
     }
 }

@@ -108,7 +108,7 @@ impl Workload {
 
     /// Returns all profiles, starting with `default`.
     pub fn all_profiles(&self) -> impl Iterator<Item = Arc<Profile>> {
-        let others = self.profiles.values().filter(|one| one.name() != DEFAULT_PROFILE);
+        let others = self.profiles.values().filter(|profile| profile.name() != DEFAULT_PROFILE);
         self.profile(DEFAULT_PROFILE).into_iter().chain(others.cloned())
     }
 
@@ -128,7 +128,7 @@ impl Workload {
 
     /// Returns the index of the last event after which a service's tasks must ask again.
     pub fn revision_of(&self, service: ServiceId) -> u64 {
-        self.services.get(&service).map_or(0, |one| one.changed).max(self.revision)
+        self.services.get(&service).map_or(0, |revision| revision.changed).max(self.revision)
     }
 
     pub(crate) fn is_under_active_root(&self, record: &Record) -> bool {

@@ -61,7 +61,7 @@ pub(crate) async fn serve(
     daemon: Arc<Daemon>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
-    let [(owner, of_owner), (grpc, callers), (logins, strangers)] =
+    let [(owner, owner_incoming), (grpc, caller_incoming), (logins, login_incoming)] =
         [(); 3].map(|()| listener::incoming());
     let is_rootless = daemon.is_rootless();
     let vault = compat::CompatServer::new(&daemon);
@@ -85,12 +85,12 @@ pub(crate) async fn serve(
     let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
     // Serve other callers on a separate runtime, so that they cannot starve root's calls, which run
     // on Raft's threads.
-    let logins = daemon.callers.spawn(server(strangers, STRANGER_STREAMS_MAX, pending().boxed()));
-    let others = daemon.callers.spawn(server(callers, streams_max, stop.clone().boxed()));
+    let logins = daemon.callers.spawn(server(login_incoming, STRANGER_STREAMS_MAX, pending().boxed()));
+    let others = daemon.callers.spawn(server(caller_incoming, streams_max, stop.clone().boxed()));
     // If the task panicked, the panic has already been logged.
     let others = async { others.await.unwrap_or(Ok(())) };
     tokio::select! {
-        served = try_join(server(of_owner, streams_max, stop.boxed()), others) => served.map(drop),
+        served = try_join(server(owner_incoming, streams_max, stop.boxed()), others) => served.map(drop),
         Ok(Err(error)) = logins => Err(error),
     }
 }
@@ -131,7 +131,7 @@ fn docker(
         let key = Some(peer.counted_as).filter(|_| !caller.owns_daemon());
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let [quota, lists] =
-            [&quotas, &lists].map(|all| key.map_or_else(unlimited, |key| all.of(key)));
+            [&quotas, &lists].map(|pool| key.map_or_else(unlimited, |key| pool.of(key)));
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
         let Ok(other_end) = connection.of_docker() else { return };

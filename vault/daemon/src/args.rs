@@ -229,8 +229,8 @@ pub struct Args {
 impl Args {
     /// Returns the socket of the Docker Engine that runs containers and serves `docker` requests.
     pub fn docker_host(&self) -> Option<PathBuf> {
-        let usual = || PathBuf::from(DOCKER_SOCKET);
-        self.docker_host.clone().or_else(|| (self.runner == Runner::Docker).then(usual))
+        let default_socket = || PathBuf::from(DOCKER_SOCKET);
+        self.docker_host.clone().or_else(|| (self.runner == Runner::Docker).then(default_socket))
     }
 }
 
@@ -298,13 +298,13 @@ mod tests {
             help.contains("[default: unix:///run/docker.sock with --runner docker or --volumes]"),
             "{help}"
         );
-        for (typed, expected) in [
+        for (args, expected) in [
             (&["cofferd"][..], None),
             (&["cofferd", "--runner", "docker"], Some("/run/docker.sock")),
             (&["cofferd", "--docker-host", "unix:///a"], Some("/a")),
         ] {
-            let found = Args::parse_from(typed).docker_host();
-            assert_eq!(found, expected.map(PathBuf::from), "{typed:?}");
+            let host = Args::parse_from(args).docker_host();
+            assert_eq!(host, expected.map(PathBuf::from), "{args:?}");
         }
     }
 }

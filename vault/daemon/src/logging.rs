@@ -18,20 +18,20 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
         LogLevel::Trace => LevelFilter::TRACE,
     };
     // Dependencies are noisy at the info level, so keep only their warnings.
-    let below = level.min(LevelFilter::WARN);
+    let dependency_level = level.min(LevelFilter::WARN);
     // openraft logs a clean shutdown as an error, and a single voter's election as a warning.
     // Everything important is available from its state, so show its logs only when debugging.
-    let below_raft = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
+    let raft_level = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
     let targets = Targets::new()
-        .with_default(below)
-        .with_target(coffer_raft::LOG_TARGET, below_raft)
+        .with_default(dependency_level)
+        .with_target(coffer_raft::LOG_TARGET, raft_level)
         // This prefix matches `cofferd` and all of our crates.
         .with_target("coffer", level);
     let registry = tracing_subscriber::registry().with(targets);
     match format {
         LogFormat::Text => {
-            let plain = fmt::layer().with_writer(std::io::stderr).with_ansi(false);
-            registry.with(plain.with_target(false)).init();
+            let text_layer = fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+            registry.with(text_layer.with_target(false)).init();
         }
         LogFormat::Json => {
             registry.with(fmt::layer().json().with_writer(std::io::stderr)).init();

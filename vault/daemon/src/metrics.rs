@@ -51,7 +51,7 @@ impl MetricsServer {
     /// Starts serving a daemon's metrics.
     pub fn start(listener: TcpListener, daemon: &Arc<Daemon>) -> Self {
         match listener.local_addr() {
-            Ok(at) => tracing::info!(%at, "serving metrics"),
+            Ok(addr) => tracing::info!(at = %addr, "serving metrics"),
             Err(error) => tracing::warn!(%error, "serving metrics at an unknown address"),
         }
         let (stop, stopped) = oneshot::channel::<()>();
@@ -71,7 +71,7 @@ impl MetricsServer {
 
 async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Output = ()>) {
     let reads = Arc::new(Semaphore::new(READS_WITHOUT_LEADER_MAX));
-    let answer = move |path: String| {
+    let handler = move |path: String| {
         let daemon = daemon.upgrade();
         let reads = Arc::clone(&reads);
         async move {
@@ -82,14 +82,14 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
                     probe_response("alive", &probe::unhealthy(local_status(&daemon)))
                 }
                 (Some(daemon), "/readyz") => {
-                    let standing = local_status(&daemon);
+                    let status = local_status(&daemon);
                     let manager = daemon.manager().ok();
                     // Drop the reference before waiting, so that this request does not delay the
                     // daemon's shutdown.
                     drop(daemon);
                     probe_response(
                         "ready",
-                        &probe::unready(status_with_read(standing, manager, &reads).await),
+                        &probe::unready(status_with_read(status, manager, &reads).await),
                     )
                 }
                 (Some(_), _) => http::text(
@@ -99,14 +99,14 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
             }
         }
     };
-    http::serve(listener, Arc::new(answer), stop).await;
+    http::serve(listener, Arc::new(handler), stop).await;
 }
 
-fn probe_response(word: &str, reasons: &[String]) -> http::TextResponse {
+fn probe_response(state: &str, reasons: &[String]) -> http::TextResponse {
     if reasons.is_empty() {
-        return http::text(StatusCode::OK, &format!("{word}\n"));
+        return http::text(StatusCode::OK, &format!("{state}\n"));
     }
-    http::text(StatusCode::SERVICE_UNAVAILABLE, &format!("not {word}: {}\n", reasons.join("; ")))
+    http::text(StatusCode::SERVICE_UNAVAILABLE, &format!("not {state}: {}\n", reasons.join("; ")))
 }
 
 /// Returns the node's status from local information only, without waiting for other managers.
@@ -116,32 +116,32 @@ fn local_status(daemon: &Daemon) -> ProbeState {
         Err(CallError::Locked) => return ProbeState::Locked,
         Err(_) => return ProbeState::NoCluster,
     };
-    let standing = manager.consensus().raft_status();
+    let status = manager.consensus().raft_status();
     let disk_stalled_ms = match manager.consensus().disk().state() {
         DiskState::Responsive => None,
         DiskState::Hangs { since } => u64::try_from(since.elapsed().as_millis()).ok(),
     };
-    let has_leader = standing.leader.is_some() && !standing.has_lost_quorum();
+    let has_leader = status.leader.is_some() && !status.has_lost_quorum();
     ProbeState::Manager(ServingFacts { disk_stalled_ms, has_leader, is_caught_up: false })
 }
 
 /// Refines the status by checking whether a linearizable read succeeds.
 async fn status_with_read(
-    standing: ProbeState,
+    status: ProbeState,
     manager: Option<Arc<Manager>>,
     reads: &Semaphore,
 ) -> ProbeState {
-    let (ProbeState::Manager(serving), Some(manager)) = (standing, manager) else {
-        return standing;
+    let (ProbeState::Manager(facts), Some(manager)) = (status, manager) else {
+        return status;
     };
     let permit = reads.try_acquire();
-    if permit.is_err() && !serving.has_leader {
-        return standing;
+    if permit.is_err() && !facts.has_leader {
+        return status;
     }
     let is_caught_up = manager.can_read().await;
     // A successful read proves that there is a leader, whatever the earlier status said.
-    let has_leader = serving.has_leader || is_caught_up;
-    ProbeState::Manager(ServingFacts { is_caught_up, has_leader, ..serving })
+    let has_leader = facts.has_leader || is_caught_up;
+    ProbeState::Manager(ServingFacts { is_caught_up, has_leader, ..facts })
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
             assert_eq!(parsed.is_ok(), expected, "{text}: {parsed:?}");
         }
         assert_eq!(parse_addr("9238"), Err(AddrError::Form));
-        let said = parse_addr("0.0.0.0:1").unwrap_err().to_string();
-        assert!(said.contains("not a loopback address") && said.contains("127.0.0.1"), "{said}");
+        let message = parse_addr("0.0.0.0:1").unwrap_err().to_string();
+        assert!(message.contains("not a loopback address") && message.contains("127.0.0.1"), "{message}");
     }
 }

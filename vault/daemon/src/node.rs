@@ -48,7 +48,7 @@ use coffer_manager::controllers::timekeeper::Timekeeper;
 use coffer_manager::controllers::trash_expiry::TrashExpiry;
 use coffer_manager::controllers::workload_ca::WorkloadCa;
 use coffer_manager::controllers::{self, data_key_rotation, manager_address};
-use coffer_manager::meters::Meters;
+use coffer_manager::metrics::Meters;
 use coffer_manager::recovery::restore::RestoreError;
 use coffer_manager::{
     ClusterInitError, ClusterInitOptions, Limits, LockingError, Manager, ManagerError, ValueError,
@@ -255,7 +255,7 @@ impl Daemon {
             daemon.start_worker(worker).await;
             return Ok(daemon);
         }
-        let (found, is_locked) = match Manager::open(&config.state_dir, config.limits.clone()).await
+        let (manager, is_locked) = match Manager::open(&config.state_dir, config.limits.clone()).await
         {
             Err(ManagerError::DiskKey(DiskKeyError::Locked)) => (None, true),
             opened => (opened?, false),
@@ -264,7 +264,7 @@ impl Daemon {
             tracing::warn!("this manager is locked. Unlock it with: coffer cluster unlock");
         }
         let daemon = Self::assemble(config, delivery, is_locked);
-        match found {
+        match manager {
             Some(manager) => Ok(daemon.serving(manager).await?),
             None => {
                 if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
@@ -277,10 +277,10 @@ impl Daemon {
     }
 
     fn assemble(mut config: Config, delivery: Delivery, is_locked: bool) -> Arc<Self> {
-        let held = std::mem::take(&mut config.inheritance.tasks);
+        let inherited = std::mem::take(&mut config.inheritance.tasks);
         let engine_silent_since = monitor_engine(config.engine.clone().map(Engine::at));
-        Arc::new_cyclic(|own| Self {
-            own: Weak::clone(own),
+        Arc::new_cyclic(|weak_self| Self {
+            own: Weak::clone(weak_self),
             config,
             delivery: Arc::new(delivery),
             logs: Logs::default(),
@@ -299,7 +299,7 @@ impl Daemon {
             broker: Arc::default(),
             relay: Arc::default(),
             engine_silent_since,
-            held: parking_lot::Mutex::new(held),
+            held: parking_lot::Mutex::new(inherited),
             running: Mutex::new(None),
         })
     }
@@ -377,9 +377,9 @@ impl Daemon {
         tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
         tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
         tokio::spawn(crate::webhook::notify(Arc::clone(&manager)));
-        let place = self.manager_description(addr);
+        let description = self.manager_description(addr);
         let silent_since = self.engine_silent_since.clone();
-        tokio::spawn(manager_address::announce(Arc::clone(&manager), place, silent_since));
+        tokio::spawn(manager_address::announce(Arc::clone(&manager), description, silent_since));
         let stop = watch::Sender::new(false);
         self.seat_agent(RoleHandle::Manager(Arc::clone(&manager)));
         let tls = Arc::clone(manager.tls());
@@ -391,13 +391,13 @@ impl Daemon {
             // If the sender was dropped, the daemon is gone.
             stopped.wait_for(|stop| *stop).await.ok();
         });
-        let serving = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
-        let serving = async move {
-            if let Err(error) = serving.await {
+        let server = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
+        let server = async move {
+            if let Err(error) = server.await {
                 tracing::error!(%error, "the node port server failed");
             }
         };
-        let port = tokio::spawn(serving);
+        let port = tokio::spawn(server);
         *self.running.lock().await = Some(NodePortTask { stop, port });
     }
 
@@ -455,15 +455,15 @@ impl Daemon {
         autolock: bool,
         settings: SettingsChange,
     ) -> Result<CreatedCluster, InitError> {
-        let _alone = self.role_change.lock().await;
+        let _guard = self.role_change.lock().await;
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
-        let founding =
+        let options =
             ClusterInitOptions { hostname: coffer_os::hostname(), addr, autolock, settings };
         let manager = Arc::new(
             coffer_manager::init_cluster(
                 &self.config.state_dir,
-                founding,
+                options,
                 self.config.limits.clone(),
             )
             .await?,
@@ -485,13 +485,13 @@ impl Daemon {
         availability: Availability,
         addresses: Addresses<'_>,
     ) -> Result<(Role, bool), InitError> {
-        let _alone = self.role_change.lock().await;
+        let _guard = self.role_change.lock().await;
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
-        let place = self.manager_description(addr);
-        let joining = JoinOptions { remote, token, availability, place };
+        let description = self.manager_description(addr);
+        let options = JoinOptions { remote, token, availability, place: description };
         let limits = self.config.limits.clone();
-        match join::join(&self.config.state_dir, joining, limits).await? {
+        match join::join(&self.config.state_dir, options, limits).await? {
             JoinedNode::Manager(manager) => {
                 let manager = Arc::new(*manager);
                 tracing::info!(node = %manager.node_id(), "joined as a manager");
@@ -523,7 +523,7 @@ impl Daemon {
         // Wait for pending token rotations, so that the returned tokens do not become invalid a
         // moment later.
         manager.settled().await?;
-        let (cluster, own) = self.cluster().await?;
+        let (cluster, local) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
             let secret = manager.open_own(&cluster, kind)?;
             let secret = secret.expose().try_into().map_err(|_| coffer_core::keys::seal::OpenError);
@@ -534,8 +534,8 @@ impl Daemon {
         Ok(Tokens {
             worker: token(Kind::WorkerToken)?,
             manager: token(Kind::ManagerToken)?,
-            addr: own.addr,
-            index: own.index,
+            addr: local.addr,
+            index: local.index,
         })
     }
 
@@ -550,11 +550,11 @@ impl Daemon {
     /// Stops the tasks, then consensus, then secret delivery.
     pub async fn shutdown(self: Arc<Self>) {
         // Wait for any role change in progress, so that the tasks that it starts are also stopped.
-        let alone = self.role_change.lock().await;
+        let guard = self.role_change.lock().await;
         self.stop_worker(WorkerControl::Stop).await;
         self.wind_down().await;
         tokio::join!(self.node_runtime.stop(), self.callers.stop(), self.tasks.stop());
-        drop(alone);
+        drop(guard);
         // The secrets file system stops with this daemon, so the supervisor must not pass it to the
         // next daemon.
         self.config.inheritance.supervisor.forget(FILES);
@@ -596,12 +596,12 @@ impl Daemon {
 /// Waits until all other references to the manager are dropped. Until then, the manager keeps its
 /// files open and may still write to its audit log.
 async fn wait_until_released(manager: Arc<Manager>) {
-    let gone = async {
+    let released = async {
         while Arc::strong_count(&manager) > 1 {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    if timeout(RELEASE_TIMEOUT, gone).await.is_err() {
+    if timeout(RELEASE_TIMEOUT, released).await.is_err() {
         tracing::warn!("a client is still reading from this manager");
     }
 }

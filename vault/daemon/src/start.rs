@@ -98,11 +98,11 @@ enum StartError {
 pub fn main() -> ExitCode {
     let args = match Args::try_parse() {
         Ok(args) => args,
-        Err(refused) => {
+        Err(error) => {
             let is_help =
-                matches!(refused.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+                matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
             // Ignore errors from a closed terminal.
-            refused.print().ok();
+            error.print().ok();
             return if is_help { ExitCode::SUCCESS } else { ExitCode::from(EXIT_USAGE) };
         }
     };
@@ -161,16 +161,16 @@ fn raise_descriptors() {
 }
 
 async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
-    let (supervisor, mut kept) = if args.held {
+    let (supervisor, mut inherited) = if args.held {
         SupervisorClient::take_over().map_err(TakeoverError::from)?
     } else {
         Default::default()
     };
     let opens = OpenLog::default();
-    let means = DeliveryContext::new(opens.clone(), supervisor.clone());
-    credentials::refuse_inherited(&mut kept, &supervisor);
+    let context = DeliveryContext::new(opens.clone(), supervisor.clone());
+    credentials::refuse_inherited(&mut inherited, &supervisor);
     // Do this first, because tasks may be blocked reading their secrets.
-    let InheritedTasks { shared, tasks } = coffer_agent::inherit(kept, &means)?;
+    let InheritedTasks { shared, tasks } = coffer_agent::inherit(inherited, &context)?;
     let systemd = std::env::var_os("NOTIFY_SOCKET");
     // The paths that are hidden from tasks must be absolute.
     args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
@@ -183,8 +183,8 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let run_dir = RunDir::take(&args.run_dir, is_rootless)?;
     coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
     let delivery = match shared {
-        Some(shared) => Delivery::of(shared, means),
-        None => start_delivery(args.delivery, means)?,
+        Some(shared) => Delivery::of(shared, context),
+        None => start_delivery(args.delivery, context)?,
     };
     opens.write_to(&state_dir.path().join(secret_access::DIRECTORY)).map_err(StartError::Opens)?;
     let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
@@ -208,10 +208,10 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
     systemd::notify(systemd.as_deref(), READY);
     tracing::info!(socket = %run_dir.socket().display(), "serving");
-    let unlocking = daemon.start_auto_unlock();
+    let unlock_task = daemon.start_auto_unlock();
     let (draining, drained) = oneshot::channel();
-    let ending = ShutdownNotifier { systemd, draining };
-    let serving = api::serve(socket, remote, Arc::clone(&daemon), ending.wait(stop_signal));
+    let notifier = ShutdownNotifier { systemd, draining };
+    let serving = api::serve(socket, remote, Arc::clone(&daemon), notifier.wait(stop_signal));
     let serving = async {
         let served = serving.await;
         daemon.completions.finished().await;
@@ -224,10 +224,10 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     };
     volumes.as_deref().map(Volumes::stop_serving);
     drop(credentials);
-    if let Some(serving) = metrics {
-        serving.stop().await;
+    if let Some(server) = metrics {
+        server.stop().await;
     }
-    daemon.stop_auto_unlock(unlocking).await;
+    daemon.stop_auto_unlock(unlock_task).await;
     daemon.shutdown().await;
     opens.end();
     std::fs::remove_file(run_dir.socket()).ok();
@@ -302,10 +302,10 @@ fn config(
 
 /// Starts the best delivery method that this kernel supports, with a warning if FUSE is missing.
 fn start_delivery(
-    wanted: Option<DeliveryMethod>,
-    means: DeliveryContext,
+    method: Option<DeliveryMethod>,
+    context: DeliveryContext,
 ) -> Result<Delivery, StartError> {
-    let has_fuse = match (coffer_fusefs::probe(), wanted) {
+    let has_fuse = match (coffer_fusefs::probe(), method) {
         (Ok(()), _) => true,
         (Err(error), Some(DeliveryMethod::Fuse)) => return Err(StartError::NoFuse(error)),
         (Err(_), Some(DeliveryMethod::Tmpfs)) => false,
@@ -316,26 +316,26 @@ fn start_delivery(
             false
         }
     };
-    Ok(Delivery::start(has_fuse, wanted == Some(DeliveryMethod::Tmpfs), means)?)
+    Ok(Delivery::start(has_fuse, method == Some(DeliveryMethod::Tmpfs), context)?)
 }
 
 /// Binds the metrics listener, if an address is configured.
 async fn metrics_listener(addr: Option<SocketAddr>) -> Result<Option<TcpListener>, StartError> {
     let Some(addr) = addr else { return Ok(None) };
-    let failed = |source| StartError::Metrics { addr, source };
-    Ok(Some(TcpListener::bind(addr).await.map_err(failed)?))
+    let to_error = |source| StartError::Metrics { addr, source };
+    Ok(Some(TcpListener::bind(addr).await.map_err(to_error)?))
 }
 
 /// Binds the socket, replacing a stale one. The state directory's lock guarantees that it is not in
 /// use.
 fn listen(run_dir: &RunDir) -> Result<UnixListener, StartError> {
     let path = run_dir.socket();
-    let failed = |source| StartError::Runtime { what: "the socket", source };
+    let to_error = |source| StartError::Runtime { what: "the socket", source };
     match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(to_error(error)),
         Err(_) | Ok(()) => {}
     }
-    let socket = UnixListener::bind(&path).map_err(failed)?;
+    let socket = UnixListener::bind(&path).map_err(to_error)?;
     run_dir.open_socket_to_group()?;
     tokio::spawn(run_dir.clone().follow_group());
     Ok(socket)
@@ -343,10 +343,10 @@ fn listen(run_dir: &RunDir) -> Result<UnixListener, StartError> {
 
 /// Returns a future that completes on SIGTERM or SIGINT.
 fn shutdown_signal() -> Result<impl Future<Output = ()>, StartError> {
-    let failed = |source| StartError::Runtime { what: "signal handling", source };
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
+    let to_error = |source| StartError::Runtime { what: "signal handling", source };
+    let mut terminate = signal(SignalKind::terminate()).map_err(to_error)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(to_error)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(to_error)?;
     Ok(async move {
         loop {
             tokio::select! {
@@ -360,9 +360,9 @@ fn shutdown_signal() -> Result<impl Future<Output = ()>, StartError> {
 }
 
 /// Completes when the shutdown grace period is over. Calls that are still open are then aborted.
-async fn drain(begun: oneshot::Receiver<()>, daemon: &Daemon) {
+async fn drain(started: oneshot::Receiver<()>, daemon: &Daemon) {
     // If the sender was dropped, the server stopped without a shutdown signal.
-    if begun.await.is_err() {
+    if started.await.is_err() {
         std::future::pending::<()>().await;
     }
     tokio::time::sleep(DRAIN).await;
@@ -391,17 +391,17 @@ impl ShutdownNotifier {
 /// Runs the supervisor. Must be called before any thread is started.
 pub fn supervise() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
-    let read = Args::try_parse_from(std::iter::once(OsString::from("cofferd")).chain(args.clone()));
-    let read = match read {
-        Ok(read) => read,
-        Err(refused) => {
+    let parsed = Args::try_parse_from(std::iter::once(OsString::from("cofferd")).chain(args.clone()));
+    let parsed = match parsed {
+        Ok(parsed) => parsed,
+        Err(error) => {
             // Ignore errors from a closed terminal.
-            refused.print().ok();
-            return if refused.use_stderr() { ExitCode::from(125) } else { ExitCode::SUCCESS };
+            error.print().ok();
+            return if error.use_stderr() { ExitCode::from(125) } else { ExitCode::SUCCESS };
         }
     };
-    logging::start(read.log_format, read.log_level);
-    if read.rootless || !rustix::process::geteuid().is_root() {
+    logging::start(parsed.log_format, parsed.log_level);
+    if parsed.rootless || !rustix::process::geteuid().is_root() {
         tracing::error!(
             "the supervisor requires root. Start cofferd directly instead; its tasks will then stop when it does"
         );

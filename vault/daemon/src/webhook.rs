@@ -20,11 +20,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends notifications until consensus stops. A slow receiver does not delay the shutdown.
 pub(crate) async fn notify(manager: Arc<Manager>) {
-    let mut leads = manager.consensus().leads();
+    let mut leadership = manager.consensus().leads();
     let notifier = Notifier { outbox: Outbox::default(), started: Instant::now() };
     tokio::select! {
         () = run(notifier, manager) => {}
-        () = consensus_stopped(&mut leads) => {}
+        () = consensus_stopped(&mut leadership) => {}
     }
 }
 
@@ -48,7 +48,7 @@ impl Controller for Notifier {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, CallError> {
         if !self.watched(&view.state) {
             self.outbox = Outbox::default();
@@ -70,10 +70,10 @@ impl Notifier {
         if !self.outbox.needs_check(raft.leader.is_some() && !raft.is_leader, self.secs()) {
             return;
         }
-        let ClusterHealth { view, standing, facts, .. } = ClusterHealth::collect(manager).await;
+        let ClusterHealth { view, standing: raft_status, facts, .. } = ClusterHealth::collect(manager).await;
         if let Some(webhook) = view.state.webhook() {
             let cluster = manager.membership().cluster;
-            let term = term_as_leader(&standing);
+            let term = term_as_leader(&raft_status);
             self.outbox.observe((cluster, webhook), &facts, term, self.secs());
         }
     }

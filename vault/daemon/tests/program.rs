@@ -12,10 +12,10 @@ fn bugs() -> impl Iterator<Item = &'static str> {
 #[test]
 fn release_binary_contains_no_planted_bugs() {
     let program = std::fs::read(env!("CARGO_BIN_EXE_cofferd")).expect("cargo built it");
-    let holds = |text: &str| program.windows(text.len()).any(|part| part == text.as_bytes());
-    assert!(holds("--state-dir"), "the search finds a known string");
+    let contains = |text: &str| program.windows(text.len()).any(|part| part == text.as_bytes());
+    assert!(contains("--state-dir"), "the search finds a known string");
     assert!(bugs().count() > 10, "the bug names were parsed");
     for text in bugs().chain(["COFFER_PLANTED"]) {
-        assert_eq!(holds(text), cfg!(debug_assertions), "{text}");
+        assert_eq!(contains(text), cfg!(debug_assertions), "{text}");
     }
 }

@@ -81,9 +81,9 @@ impl Local {
     }
 
     async fn connect(&self) -> Result<UnixStream, LocalError> {
-        let failed = |source| LocalError::Connect { path: self.0.to_path_buf(), source };
+        let to_error = |source| LocalError::Connect { path: self.0.to_path_buf(), source };
         let connecting = timeout(CALL_TIMEOUT, UnixStream::connect(&self.0)).await;
-        connecting.map_err(|_| LocalError::Timeout(CALL_TIMEOUT))?.map_err(failed)
+        connecting.map_err(|_| LocalError::Timeout(CALL_TIMEOUT))?.map_err(to_error)
     }
 
     /// Sends a request and returns the response body as a stream.
@@ -101,7 +101,7 @@ impl Local {
         &self,
         method: Method,
         path: &str,
-        (kind, body): (&str, String),
+        (content_type, body): (&str, String),
         header: Option<(&str, &str)>,
     ) -> Result<Incoming, LocalError> {
         let stream = self.connect().await?;
@@ -110,17 +110,17 @@ impl Local {
             .uri(path)
             .header(HOST, "docker")
             .header(USER_AGENT, concat!("cofferd/", env!("CARGO_PKG_VERSION")))
-            .header(CONTENT_TYPE, kind);
+            .header(CONTENT_TYPE, content_type);
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let answer = crate::send(stream, request.body(body)?).await?;
-        let status = answer.status();
+        let response = crate::send(stream, request.body(body)?).await?;
+        let status = response.status();
         if status.is_success() {
-            return Ok(answer.into_body());
+            return Ok(response.into_body());
         }
-        let said = read(answer.into_body()).await?;
-        let message = serde_json::from_slice::<Value>(&said).ok();
+        let error_body = read(response.into_body()).await?;
+        let message = serde_json::from_slice::<Value>(&error_body).ok();
         let message =
             message.as_ref().and_then(|message| message["message"].as_str().map(str::to_owned));
         let text = message.unwrap_or_else(|| format!("the server responded with {status}"));
@@ -135,8 +135,8 @@ impl Local {
         body: (&str, String),
         time_limit: Duration,
     ) -> Result<Body, LocalError> {
-        let asking = async { read(self.open(method, path, body).await?).await };
-        timeout(time_limit, asking).await.map_err(|_| LocalError::Timeout(time_limit))?
+        let exchange = async { read(self.open(method, path, body).await?).await };
+        timeout(time_limit, exchange).await.map_err(|_| LocalError::Timeout(time_limit))?
     }
 
     /// Sends a JSON request with the default timeout. An empty response is returned as `Null`.
@@ -147,8 +147,8 @@ impl Local {
         body: Option<Value>,
     ) -> Result<Value, LocalError> {
         let body = body.map_or_else(String::new, |body| body.to_string());
-        let answer = self.answer(method, path, (JSON, body), CALL_TIMEOUT).await?;
-        Ok(if answer.is_empty() { Value::Null } else { serde_json::from_slice(&answer)? })
+        let response = self.answer(method, path, (JSON, body), CALL_TIMEOUT).await?;
+        Ok(if response.is_empty() { Value::Null } else { serde_json::from_slice(&response)? })
     }
 
     /// Like `call`, but deserializes the response into `T`.

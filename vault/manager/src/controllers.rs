@@ -66,7 +66,7 @@ pub trait Controller: Send + Sync + 'static {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> impl Future<Output = Result<Next, Self::Error>> + Send;
 
     /// Logs a failed step.
@@ -78,15 +78,15 @@ pub trait Controller: Send + Sync + 'static {
 /// Runs a controller until consensus stops.
 pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
-    let mut leads = manager.consensus().leads();
+    let mut leadership = manager.consensus().leads();
     loop {
         let view = views.borrow_and_update().clone();
-        let is_leader = *leads.borrow_and_update();
-        let stepped = controller.step(&manager, &view, is_leader).await;
-        let seen = controller.watched(&view.state);
+        let is_leader = *leadership.borrow_and_update();
+        let result = controller.step(&manager, &view, is_leader).await;
+        let watched = controller.watched(&view.state);
         // Holding the view while waiting would keep its whole state in memory.
         drop(view);
-        let next = match stepped {
+        let next = match result {
             Ok(next) => {
                 manager.controllers().succeeded(C::NAME, pause_of(next));
                 next
@@ -105,16 +105,16 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
         }
         let pause = pause_of(next);
         if let Next::After(pause) = next {
-            if timeout(pause, consensus_stopped(&mut leads)).await.is_ok() {
+            if timeout(pause, consensus_stopped(&mut leadership)).await.is_ok() {
                 return;
             }
             continue;
         }
         tokio::select! {
-            changed = views.wait_for(|view| controller.watched(&view.state) != seen) => {
+            changed = views.wait_for(|view| controller.watched(&view.state) != watched) => {
                 if changed.is_err() { return }
             }
-            changed = leads.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => if changed.is_err() { return },
             () = sleep(pause.unwrap_or(Duration::MAX)), if pause.is_some() => {}
         }
     }
@@ -128,8 +128,8 @@ fn pause_of(next: Next) -> Option<Duration> {
 }
 
 /// Waits until consensus stops.
-pub async fn consensus_stopped(leads: &mut watch::Receiver<bool>) {
-    while leads.changed().await.is_ok() {}
+pub async fn consensus_stopped(leadership: &mut watch::Receiver<bool>) {
+    while leadership.changed().await.is_ok() {}
 }
 
 #[cfg(test)]

@@ -265,13 +265,13 @@ impl Manager {
     /// Like `open`, but for a disk that may be locked. It never waits for another manager.
     pub async fn open_with(
         state_dir: &Path,
-        unlock: Option<&UnlockKey>,
+        unlock_key: Option<&UnlockKey>,
         limits: Limits,
     ) -> Result<Option<Self>, ManagerError> {
         if !home::at(state_dir).contains(Path::new(CLUSTER)) {
             return Ok(None);
         }
-        let files = Files::read(&state_dir.join(CLUSTER), unlock)?;
+        let files = Files::read(&state_dir.join(CLUSTER), unlock_key)?;
         let manager = Self::start(files, limits).await?;
         if let Some(torn) = manager.consensus.torn_tail() {
             tracing::warn!(
@@ -285,21 +285,21 @@ impl Manager {
 
     /// Starts a manager from files that have already been read.
     pub async fn start(files: Files, limits: Limits) -> Result<Self, ManagerError> {
-        let Files { folder, disk_key, keyring, membership, credentials, peer } = files;
+        let Files { folder: dir, disk_key, keyring, membership, credentials, peer } = files;
         let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
         tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
         dialer.update(|peers| peers.set_joined(peer.joined));
-        let io = |file| move |source| ManagerError::Io { file, source };
-        let snapshot_folder = folder.folder(SNAPSHOTS).map_err(io(SNAPSHOTS))?;
+        let io_error = |file| move |source| ManagerError::Io { file, source };
+        let snapshot_dir = dir.folder(SNAPSHOTS).map_err(io_error(SNAPSHOTS))?;
         let disk_key = Arc::new(disk_key);
         let context = membership.context();
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
-        let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
-        let log_location = log::LogLocation { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
-        let audit = audit::open(&folder, &log_key, limits.audit)?;
-        let locking = DiskLock::new(&folder, &disk_key, limits.unlock_command);
-        let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
+        let mark = MarkFile { folder: Arc::clone(&dir), name: LOG_MARK.to_owned() };
+        let log_location = log::LogLocation { folder: dir.folder(LOG).map_err(io_error(LOG))?, mark };
+        let audit = audit::open(&dir, &log_key, limits.audit)?;
+        let locking = DiskLock::new(&dir, &disk_key, limits.unlock_command);
+        let keys = Arc::new(Keys::new(keyring, dir, disk_key, context));
         let consensus = Consensus::start(ConsensusOptions {
             cluster: membership.cluster,
             raft_id: membership.raft_id,
@@ -309,7 +309,7 @@ impl Manager {
             log_key,
             log_location,
             log_options: limits.log,
-            snapshot_folder,
+            snapshot_folder: snapshot_dir,
             audit: audit.clone(),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             disk_timeouts: DiskTimeouts::default(),
@@ -418,9 +418,9 @@ impl Manager {
 
     /// Returns a view with the requested freshness.
     pub async fn read_as(&self, freshness: Freshness) -> Result<View, CallError> {
-        let read = self.consensus.read_as(freshness).await;
-        self.meters.read(&read);
-        Ok(read?)
+        let view = self.consensus.read_as(freshness).await;
+        self.meters.read(&view);
+        Ok(view?)
     }
 
     /// Proposes an action as the daemon itself. A rejection is returned as an error.
@@ -434,9 +434,9 @@ impl Manager {
         context: RequestContext,
         action: Action,
     ) -> Result<Changed, CallError> {
-        let acted = self.act_uncounted(context, action).await;
-        self.meters.acted(&acted);
-        acted
+        let result = self.act_uncounted(context, action).await;
+        self.meters.acted(&result);
+        result
     }
 
     fn require_room(&self) -> Result<(), CallError> {
@@ -465,8 +465,8 @@ impl Manager {
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
-        let _counted = self.require_budget(context.actor.as_ref(), &action).await?;
-        let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
+        let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
+        let slot = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));
                 Some(self.turns.take(key, cost).await)
@@ -480,8 +480,8 @@ impl Manager {
         let command = Command { at: times.stamp, era: times.era, request, actor, action };
         // Boxed because it would otherwise dominate the size of every future that writes.
         let proposed = Box::pin(self.consensus.propose(command)).await;
-        if let Some(turn) = turn {
-            turn.finish();
+        if let Some(slot) = slot {
+            slot.finish();
         }
         let (index, outcome) = proposed?;
         if let Some(audited) = audited {
@@ -504,19 +504,19 @@ impl Manager {
     /// Rejects an action before it is proposed if the caller lacks permission. The check is
     /// repeated when the action is applied.
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
-        let judge = || {
+        let authorize = || {
             let actor = context.actor.as_ref();
             let now = self.now();
             // This check can be slow, so use a view: locking the state would block new entries.
             let state = self.consensus.view().state;
             state.judge(&state.rights(actor, now), action, now)
         };
-        if context.actor.is_none() || judge().is_ok() {
+        if context.actor.is_none() || authorize().is_ok() {
             return Ok(());
         }
         // Catch up and check again, in case another manager has just granted the permission.
         Box::pin(self.catch_up()).await?;
-        Ok(judge()?)
+        Ok(authorize()?)
     }
 
     /// Like `act_for`, but reports `objects` as the changed objects.
@@ -543,7 +543,7 @@ impl Manager {
         let opened = self.open_own_as(cluster, kind);
         let Err(ValueError::Epoch { .. }) = opened else { return opened };
         let view = self.consensus.view();
-        view.state.cluster().map_or(opened, |now| self.open_own_as(now, kind))
+        view.state.cluster().map_or(opened, |latest| self.open_own_as(latest, kind))
     }
 
     fn open_own_as(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
@@ -558,15 +558,15 @@ impl Manager {
         cluster: &Cluster,
         generation: Generation,
     ) -> Result<Plaintext, ValueError> {
-        let open = |cluster: &Cluster| {
+        let decrypt = |cluster: &Cluster| {
             let root = cluster.root(generation).ok_or(ValueError::Open(OpenError))?;
             let key = root.key.ok_or(ValueError::Open(OpenError))?;
             self.open_plain(&Cluster::root_seal_context(cluster.id, generation), key)
         };
-        let opened = open(cluster);
+        let opened = decrypt(cluster);
         let Err(ValueError::Epoch { .. }) = opened else { return opened };
         let view = self.consensus.view();
-        view.state.cluster().map_or(opened, |now| open(now))
+        view.state.cluster().map_or(opened, |latest| decrypt(latest))
     }
 
     fn open_plain(&self, context: &SealContext, sealed: &Sealed) -> Result<Plaintext, ValueError> {

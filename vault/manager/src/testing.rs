@@ -25,11 +25,11 @@ pub(crate) fn limits(path: &Path) -> Limits {
 }
 
 /// Creates a cluster with a single manager.
-pub(crate) async fn manager(folder: &TestFolder) -> Manager {
+pub(crate) async fn manager(dir: &TestFolder) -> Manager {
     let options = ClusterInitOptions {
         hostname: "h".into(),
         addr: "192.0.2.1:2377".into(),
         ..ClusterInitOptions::default()
     };
-    init_cluster(folder.path(), options, limits(folder.path())).await.unwrap()
+    init_cluster(dir.path(), options, limits(dir.path())).await.unwrap()
 }

@@ -100,16 +100,16 @@ unsafe impl GlobalAlloc for WipingAllocator {
         // SAFETY: the caller guarantees that the size is nonzero and valid for the alignment.
         let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
         // SAFETY: as above.
-        let moved = unsafe { self.alloc(new_layout) };
-        if moved.is_null() {
-            return moved;
+        let new_block = unsafe { self.alloc(new_layout) };
+        if new_block.is_null() {
+            return new_block;
         }
-        let kept = layout.size().min(new_size);
+        let copy_len = layout.size().min(new_size);
         // SAFETY: both blocks are at least `kept` bytes long and do not overlap.
-        unsafe { std::ptr::copy_nonoverlapping(block, moved, kept) };
+        unsafe { std::ptr::copy_nonoverlapping(block, new_block, copy_len) };
         // SAFETY: the caller has released `block`.
         unsafe { self.dealloc(block, layout) };
-        moved
+        new_block
     }
 }
 
@@ -131,12 +131,12 @@ mod tests {
             // SAFETY: the block was just allocated with this size.
             unsafe { block.write_bytes(7, small) };
             // SAFETY: the block came from this allocator with this layout.
-            let moved = unsafe { WipingAllocator.realloc(block, layout(small), large) };
+            let new_block = unsafe { WipingAllocator.realloc(block, layout(small), large) };
             // SAFETY: these bytes were initialized above.
-            let kept = unsafe { std::slice::from_raw_parts(moved, small.min(large)) };
-            assert!(kept.iter().all(|byte| *byte == 7), "{small} to {large}");
+            let contents = unsafe { std::slice::from_raw_parts(new_block, small.min(large)) };
+            assert!(contents.iter().all(|byte| *byte == 7), "{small} to {large}");
             // SAFETY: the block came from this allocator with this layout.
-            unsafe { WipingAllocator.dealloc(moved, layout(large)) };
+            unsafe { WipingAllocator.dealloc(new_block, layout(large)) };
         }
     }
 
@@ -163,14 +163,14 @@ mod tests {
     #[cfg(all(feature = "jemalloc", target_env = "gnu"))]
     #[test]
     fn jemalloc_settings_take_effect() {
-        let mut heaps: libc::c_uint = 0;
-        let mut length = size_of_val(&heaps);
+        let mut arenas: libc::c_uint = 0;
+        let mut length = size_of_val(&arenas);
         let name = c"opt.narenas".as_ptr();
-        let found = (&raw mut heaps).cast();
-        let nothing = std::ptr::null_mut();
+        let output = (&raw mut arenas).cast();
+        let no_input = std::ptr::null_mut();
         // SAFETY: the output has this option's type, and no new value is set.
-        let refused =
-            unsafe { tikv_jemalloc_sys::mallctl(name, found, &raw mut length, nothing, 0) };
-        assert_eq!((refused, heaps), (0, 2));
+        let status =
+            unsafe { tikv_jemalloc_sys::mallctl(name, output, &raw mut length, no_input, 0) };
+        assert_eq!((status, arenas), (0, 2));
     }
 }

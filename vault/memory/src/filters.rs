@@ -27,24 +27,24 @@ pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
     let flags = libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     // SAFETY: the kernel only reads the program, which has `len` instructions and outlives the
     // call. The filter can only make system calls fail, which their callers must already handle.
-    let answer = unsafe {
+    let ret = unsafe {
         libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program)
     };
-    checked(answer).map(drop)
+    checked(ret).map(drop)
 }
 
 /// Blocks `bind` and `connect` on the given ports, at any address, for the processes in a v2
 /// cgroup. The block lasts as long as the cgroup. Requires root.
-pub fn close_ports(group: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
+pub fn close_ports(cgroup: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
     let hooks = [BIND.map(|hook| (hook, to_bind)), CONNECT.map(|hook| (hook, to_connect))];
     for (hook, ports) in hooks.into_iter().flatten() {
-        let loaded = load(&refusing(ports), hook)?;
-        let [group, loaded] = [group.as_raw_fd(), loaded.as_raw_fd()].map(i32::cast_unsigned);
-        let attach = [group, loaded, hook, BPF_F_ALLOW_MULTI];
+        let program = load(&refusing(ports), hook)?;
+        let [cgroup_fd, program_fd] = [cgroup.as_raw_fd(), program.as_raw_fd()].map(i32::cast_unsigned);
+        let attributes = [cgroup_fd, program_fd, hook, BPF_F_ALLOW_MULTI];
         // SAFETY: the kernel only reads these four integers, which form the start of its `union
         // bpf_attr`. Both descriptors are open.
         checked(unsafe {
-            libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attach.as_ptr(), size_of_val(&attach))
+            libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attributes.as_ptr(), size_of_val(&attributes))
         })?;
     }
     Ok(())
@@ -84,11 +84,11 @@ fn refusing(ports: &[u16]) -> Vec<Instruction> {
         };
         Instruction { code, registers, offset, constant }
     };
-    let answer = |is_allowed: bool| instruction(0xb7, (0, 0), 0, is_allowed.into());
+    let set_verdict = |is_allowed: bool| instruction(0xb7, (0, 0), 0, is_allowed.into());
     let read_port = instruction(0x61, (2, 1), PORT_OFFSET, 0);
     let skip_unless = |port: u16| instruction(0x55, (2, 0), 1, port.to_be().into());
-    let checks = ports.iter().flat_map(|port| [skip_unless(*port), answer(false)]);
-    [answer(true), read_port]
+    let checks = ports.iter().flat_map(|port| [skip_unless(*port), set_verdict(false)]);
+    [set_verdict(true), read_port]
         .into_iter()
         .chain(checks)
         .chain([instruction(0x95, (0, 0), 0, 0)])
@@ -96,25 +96,25 @@ fn refusing(ports: &[u16]) -> Vec<Instruction> {
 }
 
 fn load(program: &[Instruction], hook: u32) -> io::Result<OwnedFd> {
-    let address = |address: usize| u64::try_from(address).map_err(io::Error::other);
-    let load = Load {
+    let to_u64 = |address: usize| u64::try_from(address).map_err(io::Error::other);
+    let attributes = Load {
         kind: BPF_PROG_TYPE_CGROUP_SOCK_ADDR,
         count: u32::try_from(program.len()).map_err(io::Error::other)?,
-        instructions: address(program.as_ptr().expose_provenance())?,
-        license: address(c"Apache-2.0".as_ptr().expose_provenance())?,
+        instructions: to_u64(program.as_ptr().expose_provenance())?,
+        license: to_u64(c"Apache-2.0".as_ptr().expose_provenance())?,
         unused: [0; 11],
         hook,
     };
     // SAFETY: the kernel reads the struct, `count` instructions and the license string, all of
     // which outlive the call.
-    let answer = checked(unsafe {
-        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>())
+    let raw_fd = checked(unsafe {
+        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const attributes, size_of::<Load>())
     })?;
-    let number = i32::try_from(answer).map_err(io::Error::other)?;
+    let raw_fd = i32::try_from(raw_fd).map_err(io::Error::other)?;
     // SAFETY: the kernel just created this descriptor, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(number) })
+    Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
 }
 
-fn checked(answer: libc::c_long) -> io::Result<libc::c_long> {
-    if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(answer) }
+fn checked(ret: libc::c_long) -> io::Result<libc::c_long> {
+    if ret < 0 { Err(io::Error::last_os_error()) } else { Ok(ret) }
 }

@@ -64,8 +64,8 @@ impl Allocation {
             return Pages::take(len).map(Self::Own);
         }
         let size = slot_bytes(len);
-        let mut all = free_slots();
-        let free = all.entry(size).or_default();
+        let mut slots_by_size = free_slots();
+        let free = slots_by_size.entry(size).or_default();
         if free.is_empty() {
             let pages: &Pages = Box::leak(Box::new(Pages::take(SLOT_BYTES_MAX.max(4 * size))?));
             free.extend((0..pages.body()).step_by(size).map(|offset| Slot { pages, offset }));
@@ -99,10 +99,10 @@ fn free_slots() -> MutexGuard<'static, BTreeMap<usize, Vec<Slot>>> {
 impl Guarded {
     /// Allocates `len` zeroed bytes and calls `fill` to write the secret in place.
     pub fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
-        let room = Allocation::take(len).map_err(|source| GuardError { len, source })?;
-        let bytes = room.bytes();
+        let allocation = Allocation::take(len).map_err(|source| GuardError { len, source })?;
+        let bytes = allocation.bytes();
         // Construct the guard first, so that partial contents are wiped if `fill` panics.
-        let guarded = Self { room: Some(room), len };
+        let guarded = Self { room: Some(allocation), len };
         // SAFETY: the allocation has at least `len` readable, writable, zeroed bytes, and we have
         // exclusive access.
         fill(unsafe { std::slice::from_raw_parts_mut(bytes, len) });
@@ -111,9 +111,9 @@ impl Guarded {
 
     /// Returns the secret bytes.
     pub fn expose(&self) -> &[u8] {
-        let Some(room) = &self.room else { return &[] };
+        let Some(allocation) = &self.room else { return &[] };
         // SAFETY: `filled` initialized these `len` bytes, and they live as long as `self`.
-        unsafe { std::slice::from_raw_parts(room.bytes(), self.len) }
+        unsafe { std::slice::from_raw_parts(allocation.bytes(), self.len) }
     }
 
     /// Returns the length in bytes.
@@ -128,16 +128,16 @@ impl Guarded {
 
     /// Returns `false` if the kernel refused to lock the pages.
     pub fn is_locked(&self) -> bool {
-        self.room.as_ref().is_some_and(|room| room.pages().locked)
+        self.room.as_ref().is_some_and(|allocation| allocation.pages().locked)
     }
 }
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        let Some(room) = self.room.take() else { return };
+        let Some(allocation) = self.room.take() else { return };
         // SAFETY: we own these `len` writable bytes, and no others were ever written.
-        unsafe { wipe(room.bytes(), self.len) };
-        match room {
+        unsafe { wipe(allocation.bytes(), self.len) };
+        match allocation {
             Allocation::Own(pages) => pages.give_back(),
             Allocation::Shared(slot) => {
                 free_slots().entry(slot_bytes(self.len)).or_default().push(slot);
@@ -165,18 +165,18 @@ unsafe impl Sync for Pages {}
 impl Pages {
     /// Returns pages for `len` bytes, reusing a cached page if possible.
     fn take(len: usize) -> io::Result<Self> {
-        let page = page_bytes();
-        let body = len.max(1).checked_next_multiple_of(page);
-        if body == Some(page)
+        let page_size = page_bytes();
+        let body_len = len.max(1).checked_next_multiple_of(page_size);
+        if body_len == Some(page_size)
             && let Some(spare) = spares().pop()
         {
             return Ok(spare);
         }
-        let map_len = body.and_then(|body| body.checked_add(2 * page));
+        let map_len = body_len.and_then(|body_len| body_len.checked_add(2 * page_size));
         let map_len = map_len.ok_or(io::ErrorKind::OutOfMemory)?;
         let map = reserve(map_len)?;
         // SAFETY: `map` is longer than one page.
-        let bytes = unsafe { map.add(page) };
+        let bytes = unsafe { map.add(page_size) };
         // If a later step fails, dropping `pages` unmaps the memory.
         let mut pages = Self { map, map_len, bytes, locked: false };
         PAGES.fetch_add(1, Ordering::Relaxed);
@@ -191,14 +191,14 @@ impl Pages {
 
     fn open(&mut self) -> io::Result<()> {
         let start = self.bytes.as_ptr().cast();
-        let body = self.body();
+        let body_len = self.body();
         // SAFETY: the range lies inside our own map.
-        if unsafe { libc::mprotect(start, body, libc::PROT_READ | libc::PROT_WRITE) } != 0 {
+        if unsafe { libc::mprotect(start, body_len, libc::PROT_READ | libc::PROT_WRITE) } != 0 {
             return Err(io::Error::last_os_error());
         }
         for advice in [libc::MADV_DONTDUMP, libc::MADV_WIPEONFORK] {
             // SAFETY: as above. This advice does not change the memory's contents in this process.
-            if unsafe { libc::madvise(start, body, advice) } != 0 {
+            if unsafe { libc::madvise(start, body_len, advice) } != 0 {
                 return Err(io::Error::last_os_error());
             }
         }
@@ -276,7 +276,7 @@ mod tests {
         for len in [0, 1, 64, 4095, 4096, 4097, 511_999] {
             let guarded = Guarded::filled(len, |bytes| bytes.fill(0x5a)).unwrap();
             assert_eq!(guarded.len(), len, "length {len}");
-            assert!(guarded.expose().iter().all(|b| *b == 0x5a), "length {len}");
+            assert!(guarded.expose().iter().all(|byte| *byte == 0x5a), "length {len}");
             assert_eq!(guarded.is_empty(), len == 0, "length {len}");
         }
     }
@@ -284,7 +284,7 @@ mod tests {
     /// Allocates a one-page value and asserts that its memory was zeroed.
     fn on_zeros() -> Guarded {
         let fill = |bytes: &mut [u8]| {
-            assert!(bytes.iter().all(|b| *b == 0));
+            assert!(bytes.iter().all(|byte| *byte == 0));
             bytes.fill(0x5a);
         };
         Guarded::filled(page_bytes(), fill).unwrap()
@@ -293,8 +293,8 @@ mod tests {
     #[test]
     fn reused_pages_are_zeroed_and_the_cache_is_bounded() {
         for _ in 0..3 {
-            let held: Vec<_> = (0..SPARES_MAX + 3).map(|_| on_zeros()).collect();
-            drop(held);
+            let values: Vec<_> = (0..SPARES_MAX + 3).map(|_| on_zeros()).collect();
+            drop(values);
             assert!(spares().len() <= SPARES_MAX);
         }
     }

@@ -24,9 +24,9 @@ pub struct Hardening {
 /// Disables core dumps, makes the process non-dumpable (which blocks ptrace and `/proc/PID/mem` for
 /// the same user), and checks whether memory can be locked.
 pub fn harden() -> Hardening {
-    let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let zero_limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer refers to a local value that outlives the call.
-    let core = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const none) };
+    let core = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const zero_limit) };
     let core = Shortfall {
         what: "core dumps could not be turned off",
         hint: "start the daemon with a core limit of 0",
@@ -39,15 +39,15 @@ pub fn harden() -> Hardening {
         hint: "run the daemon as a dedicated user",
         source: os_error(dumpable),
     };
-    let locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
+    let is_locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
     let lock = Shortfall {
         what: "memory cannot be locked, so keys might be swapped",
         hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
-        source: if locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
+        source: if is_locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
     };
-    let refused = [core, dumpable, lock].into_iter();
-    let refused = refused.filter(|s| s.source.raw_os_error() != Some(0));
-    Hardening { shortfalls: refused.collect() }
+    let steps = [core, dumpable, lock].into_iter();
+    let failed = steps.filter(|step| step.source.raw_os_error() != Some(0));
+    Hardening { shortfalls: failed.collect() }
 }
 
 /// Converts a return code to an error. Success becomes OS error 0.

@@ -8,13 +8,13 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 /// Creates a secret memory file containing `bytes`, which must not be empty.
 pub fn make(bytes: &[u8]) -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
-    let made = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
-    let made = libc::c_int::try_from(made).unwrap_or(-1);
-    if made < 0 {
+    let raw_fd = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
+    let raw_fd = libc::c_int::try_from(raw_fd).unwrap_or(-1);
+    if raw_fd < 0 {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the kernel just created this descriptor, and nothing else owns it.
-    let file = unsafe { OwnedFd::from_raw_fd(made) };
+    let file = unsafe { OwnedFd::from_raw_fd(raw_fd) };
     let len = libc::off_t::try_from(bytes.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     // SAFETY: the descriptor is open for the whole call.
     if unsafe { libc::ftruncate(file.as_raw_fd(), len) } != 0 {
@@ -26,9 +26,9 @@ pub fn make(bytes: &[u8]) -> io::Result<OwnedFd> {
     Ok(file)
 }
 
-/// Calls `look` with a secret memory file's contents. The file must not be written concurrently,
+/// Calls `inspect` with a secret memory file's contents. The file must not be written concurrently,
 /// and nothing writes to it after `make`.
-pub fn read<T>(file: BorrowedFd<'_>, look: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
+pub fn read<T>(file: BorrowedFd<'_>, inspect: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
     // SAFETY: the struct only contains integers, so all zeros is a valid value.
     let mut file_stat: libc::stat = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open and the struct lives for the whole call.
@@ -38,7 +38,7 @@ pub fn read<T>(file: BorrowedFd<'_>, look: impl FnOnce(&[u8]) -> T) -> io::Resul
     let len = usize::try_from(file_stat.st_size).map_err(|_| io::ErrorKind::InvalidData)?;
     let map = Map::of(&file, len, libc::PROT_READ)?;
     // SAFETY: the mapping has `len` readable bytes and lives until `look` returns.
-    Ok(look(unsafe { std::slice::from_raw_parts(map.start.cast(), map.len) }))
+    Ok(inspect(unsafe { std::slice::from_raw_parts(map.start.cast(), map.len) }))
 }
 
 struct Map {
@@ -47,12 +47,12 @@ struct Map {
 }
 
 impl Map {
-    fn of(file: &impl AsRawFd, len: usize, rights: libc::c_int) -> io::Result<Self> {
-        let nowhere = std::ptr::null_mut();
+    fn of(file: &impl AsRawFd, len: usize, protection: libc::c_int) -> io::Result<Self> {
+        let any_address = std::ptr::null_mut();
         let file = file.as_raw_fd();
         // SAFETY: this creates a new mapping at an address that the kernel chooses. The kernel
         // rejects a zero length.
-        let start = unsafe { libc::mmap(nowhere, len, rights, libc::MAP_SHARED, file, 0) };
+        let start = unsafe { libc::mmap(any_address, len, protection, libc::MAP_SHARED, file, 0) };
         if start == libc::MAP_FAILED {
             Err(io::Error::last_os_error())
         } else {
@@ -80,9 +80,9 @@ mod tests {
         for len in [1, 4_096, 100_000] {
             let bytes = vec![0x5a; len];
             let file = make(&bytes).expect("the kernel should have secretmem.enable=1");
-            let again = file.try_clone().unwrap();
+            let duplicate = file.try_clone().unwrap();
             drop(file);
-            assert!(read(again.as_fd(), |found| found == bytes).unwrap(), "{len}");
+            assert!(read(duplicate.as_fd(), |contents| contents == bytes).unwrap(), "{len}");
         }
         assert!(make(&[]).is_err());
     }

@@ -39,46 +39,46 @@ fn unshare(namespaces: libc::c_int) -> io::Result<()> {
     checked(unsafe { libc::unshare(namespaces) }.into())
 }
 
-/// Spawns a thread with its own descriptor table, which contains only `kept`. When the process is
+/// Spawns a thread with its own descriptor table, which contains only `keep_fds`. When the process is
 /// killed, its other descriptors are closed even if this thread is in an uninterruptible wait.
 ///
 /// `work` cannot capture anything, so it cannot drop a value that owns a descriptor in the main
 /// table.
 pub fn spawn_with_own_fds<const N: usize>(
     name: &str,
-    kept: [OwnedFd; N],
+    keep_fds: [OwnedFd; N],
     work: fn([OwnedFd; N]),
 ) -> io::Result<()> {
-    let numbers = kept.each_ref().map(AsRawFd::as_raw_fd);
+    let raw_fds = keep_fds.each_ref().map(AsRawFd::as_raw_fd);
     let (result_sender, result_receiver) = mpsc::sync_channel(1);
     let run = move || {
         let unshared = unshare(libc::CLONE_FILES);
         let is_unshared = unshared.is_ok();
         if is_unshared {
-            close_all_but(numbers);
+            close_all_but(raw_fds);
         }
         // The spawning thread is waiting for this result.
         result_sender.send(unshared).ok();
         if is_unshared {
-            work(kept);
+            work(keep_fds);
         }
     };
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
     result_receiver.recv().map_err(io::Error::other)??;
-    for number in numbers {
+    for fd in raw_fds {
         // SAFETY: the thread owns the copies in its own table, so nothing owns the ones in this
         // table.
-        drop(unsafe { OwnedFd::from_raw_fd(number) });
+        drop(unsafe { OwnedFd::from_raw_fd(fd) });
     }
     Ok(())
 }
 
-/// Closes all descriptors except `kept`. The calling thread must have its own descriptor table and
+/// Closes all descriptors except `keep_fds`. The calling thread must have its own descriptor table and
 /// own no other descriptors.
-fn close_all_but<const N: usize>(mut kept: [RawFd; N]) {
-    kept.sort_unstable();
+fn close_all_but<const N: usize>(mut keep_fds: [RawFd; N]) {
+    keep_fds.sort_unstable();
     let mut first = 0;
-    let ends = kept.iter().filter_map(|number| u32::try_from(*number).ok());
+    let ends = keep_fds.iter().filter_map(|fd| u32::try_from(*fd).ok());
     for end in ends.chain([libc::c_uint::MAX]) {
         if first < end {
             // SAFETY: the call takes no pointers, and only closes copies of descriptors that are
@@ -93,23 +93,23 @@ fn close_all_but<const N: usize>(mut kept: [RawFd; N]) {
 pub fn close_on_exec_from(first: u32) -> io::Result<()> {
     // SAFETY: the call takes no pointers. With this flag it closes nothing yet, so all owned
     // descriptors stay valid.
-    let marked = checked(unsafe {
+    let result = checked(unsafe {
         libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC)
     });
-    match marked {
+    match result {
         // Linux 5.10 has `close_range`, but not the `CLOSE_RANGE_CLOEXEC` flag.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => close_each_on_exec(first),
-        marked => marked,
+        result => result,
     }
 }
 
 fn close_each_on_exec(first: u32) -> io::Result<()> {
     for entry in std::fs::read_dir("/proc/self/fd")? {
-        let number = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok());
-        if let Some(number) = number.filter(|number| *number >= first) {
-            let number = number.cast_signed();
+        let fd = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok());
+        if let Some(fd) = fd.filter(|fd| *fd >= first) {
+            let fd = fd.cast_signed();
             // SAFETY: the call takes no pointers and closes nothing.
-            checked(unsafe { libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC) }.into())?;
+            checked(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) }.into())?;
         }
     }
     Ok(())
@@ -126,21 +126,21 @@ const DEFAULT_ACTION: [u64; 8] = [0; 8];
 /// process.
 pub fn default_signals() -> io::Result<()> {
     // Use the raw system call, because the C library rejects the signals that it reserves.
-    for signal in (1..=SIGNALS).filter(|s| ![libc::SIGKILL, libc::SIGSTOP].contains(s)) {
-        let nowhere = std::ptr::null_mut::<u64>();
+    for signal in (1..=SIGNALS).filter(|signal| ![libc::SIGKILL, libc::SIGSTOP].contains(signal)) {
+        let old_action = std::ptr::null_mut::<u64>();
         // SAFETY: `DEFAULT_ACTION` is at least as large as the kernel's struct on any 64-bit
         // machine and is only read. The old action is not requested, and the default action runs no
         // code in this process.
         checked(unsafe {
             let action = DEFAULT_ACTION.as_ptr();
-            libc::syscall(libc::SYS_rt_sigaction, signal, action, nowhere, size_of::<u64>())
+            libc::syscall(libc::SYS_rt_sigaction, signal, action, old_action, size_of::<u64>())
         })?;
     }
     // SAFETY: on Linux a signal set is a bit mask, so all zeros is a valid empty set.
-    let none: libc::sigset_t = unsafe { std::mem::zeroed() };
+    let empty_set: libc::sigset_t = unsafe { std::mem::zeroed() };
     // SAFETY: `none` is initialized and outlives the call, and the old mask is not requested.
     checked(
-        unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut()) }
+        unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut()) }
             .into(),
     )
 }
@@ -152,16 +152,16 @@ pub fn sigchld_fd() -> io::Result<OwnedFd> {
     let set = child_signal();
     let flags = libc::SFD_CLOEXEC | libc::SFD_NONBLOCK;
     // SAFETY: the set is initialized and is only read.
-    let answer = unsafe { libc::signalfd(new_fd, &raw const set, flags) };
-    checked(answer.into())?;
+    let raw_fd = unsafe { libc::signalfd(new_fd, &raw const set, flags) };
+    checked(raw_fd.into())?;
     // SAFETY: the kernel just created this descriptor, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(answer) })
+    Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
 }
 
 /// Blocks or unblocks `SIGCHLD`. Children inherit the mask, so it must be unblocked while one is
 /// spawned.
-pub fn block_sigchld(is_held: bool) -> io::Result<()> {
-    let how = if is_held { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
+pub fn block_sigchld(is_blocked: bool) -> io::Result<()> {
+    let how = if is_blocked { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
     let set = child_signal();
     // SAFETY: the set is initialized and is only read, and the old mask is not requested.
     checked(unsafe { libc::sigprocmask(how, &raw const set, std::ptr::null_mut()) }.into())
@@ -183,10 +183,10 @@ fn child_signal() -> libc::sigset_t {
 pub fn new_session_keyring() -> io::Result<()> {
     let anonymous = std::ptr::null::<libc::c_char>();
     // SAFETY: the name may be null, which creates an anonymous keyring.
-    let answer = checked(unsafe {
+    let result = checked(unsafe {
         libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, anonymous)
     });
-    match answer {
+    match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => Ok(()),
         other => other,
     }
@@ -199,9 +199,9 @@ pub fn release_free_memory() {
     // SAFETY: this jemalloc command has no input or output and does not affect memory in use. The
     // result is ignored because the pages are released shortly afterward anyway.
     unsafe {
-        let unread = std::ptr::null_mut();
-        let unwritten = std::ptr::null_mut();
-        tikv_jemalloc_sys::mallctl(PURGE_ALL.as_ptr(), unread, std::ptr::null_mut(), unwritten, 0)
+        let no_output = std::ptr::null_mut();
+        let no_input = std::ptr::null_mut();
+        tikv_jemalloc_sys::mallctl(PURGE_ALL.as_ptr(), no_output, std::ptr::null_mut(), no_input, 0)
     };
     #[cfg(target_env = "gnu")]
     // SAFETY: the call walks the allocator's lists under its own locks and does not affect memory
@@ -250,9 +250,9 @@ pub fn signal_process(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
     })
 }
 
-/// Makes `descriptor` refer to the same open file as `by`, transparently to its users.
-pub fn replace_file(descriptor: BorrowedFd<'_>, by: BorrowedFd<'_>) -> io::Result<()> {
-    let old = by.as_raw_fd();
+/// Makes `descriptor` refer to the same open file as `replacement`, transparently to its users.
+pub fn replace_file(descriptor: BorrowedFd<'_>, replacement: BorrowedFd<'_>) -> io::Result<()> {
+    let old = replacement.as_raw_fd();
     let new = descriptor.as_raw_fd();
     // SAFETY: both descriptors are open for the whole call. `descriptor` stays open and keeps its
     // owner, and only the file behind it changes, as intended.
@@ -261,11 +261,11 @@ pub fn replace_file(descriptor: BorrowedFd<'_>, by: BorrowedFd<'_>) -> io::Resul
 
 /// Connects a newly opened `/dev/fuse` to the connection of `original`. When the last descriptor of
 /// the clone closes, the kernel fails the requests that were read from it and never answered.
-pub fn clone_fuse_device(fresh: BorrowedFd<'_>, original: BorrowedFd<'_>) -> io::Result<()> {
+pub fn clone_fuse_device(device: BorrowedFd<'_>, original: BorrowedFd<'_>) -> io::Result<()> {
     const FUSE_DEV_IOC_CLONE: libc::Ioctl = libc::_IOR::<u32>(229, 0);
-    let number = original.as_raw_fd();
+    let fd = original.as_raw_fd();
     // SAFETY: both descriptors are open for the whole call, and the kernel reads four bytes.
-    checked(unsafe { libc::ioctl(fresh.as_raw_fd(), FUSE_DEV_IOC_CLONE, &raw const number) }.into())
+    checked(unsafe { libc::ioctl(device.as_raw_fd(), FUSE_DEV_IOC_CLONE, &raw const fd) }.into())
 }
 
 /// Makes this mount read-only, without affecting other mounts of the same file system. It must be
@@ -273,19 +273,19 @@ pub fn clone_fuse_device(fresh: BorrowedFd<'_>, original: BorrowedFd<'_>) -> io:
 pub fn make_mount_read_only(mount: BorrowedFd<'_>) -> io::Result<()> {
     /// The kernel's `struct mount_attr`, version 0: set, clear, propagation, user namespace.
     const READ_ONLY: [u64; 4] = [libc::MOUNT_ATTR_RDONLY, 0, 0, 0];
-    let itself = c"".as_ptr();
+    let empty_path = c"".as_ptr();
     let flags = libc::AT_EMPTY_PATH;
     let attributes = READ_ONLY.as_ptr();
-    let bytes = size_of_val(&READ_ONLY);
+    let size = size_of_val(&READ_ONLY);
     // SAFETY: the descriptor is open for the whole call. The path and attributes are read-only
     // constants, and the size matches the attributes.
     checked(unsafe {
-        libc::syscall(libc::SYS_mount_setattr, mount.as_raw_fd(), itself, flags, attributes, bytes)
+        libc::syscall(libc::SYS_mount_setattr, mount.as_raw_fd(), empty_path, flags, attributes, size)
     })
 }
 
-fn checked(answer: libc::c_long) -> io::Result<()> {
-    if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+fn checked(ret: libc::c_long) -> io::Result<()> {
+    if ret < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Returns whether the kernel considers the system clock synchronized. Needs no privileges.

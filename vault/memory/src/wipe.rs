@@ -27,30 +27,30 @@ const MINCORE_PAGES: usize = 256;
 /// # Safety
 /// Same as `wipe`.
 unsafe fn wipe_touched(block: *mut u8, size: usize) {
-    let page = page_bytes();
-    let head = block.align_offset(page).min(size);
-    let pages = (size - head) / page;
+    let page_size = page_bytes();
+    let head = block.align_offset(page_size).min(size);
+    let pages = (size - head) / page_size;
     // SAFETY: `head` is at most `size`.
     unsafe { libc::explicit_bzero(block.cast(), head) };
-    let tail = head + pages * page;
+    let tail = head + pages * page_size;
     // SAFETY: the offset is within the block.
     let end = unsafe { block.add(tail) };
     // SAFETY: this range is the remainder of the block.
     unsafe { libc::explicit_bzero(end.cast(), size - tail) };
-    let mut is_there = [0_u8; MINCORE_PAGES];
+    let mut residency = [0_u8; MINCORE_PAGES];
     for first in (0..pages).step_by(MINCORE_PAGES) {
         let count = MINCORE_PAGES.min(pages - first);
         // SAFETY: the block contains `pages` whole pages after `head`.
-        let start = unsafe { block.add(head + first * page) };
+        let start = unsafe { block.add(head + first * page_size) };
         // SAFETY: the range is page-aligned and mapped, and the output buffer has one byte per
         // page.
-        let asked = unsafe { libc::mincore(start.cast(), count * page, is_there.as_mut_ptr()) };
-        for (at, is_there) in is_there.iter().take(count).enumerate() {
-            if asked != 0 || is_there & 1 == 1 {
+        let status = unsafe { libc::mincore(start.cast(), count * page_size, residency.as_mut_ptr()) };
+        for (index, flags) in residency.iter().take(count).enumerate() {
+            if status != 0 || flags & 1 == 1 {
                 // SAFETY: this is one of the pages in the range above.
-                let there = unsafe { start.add(at * page) };
+                let page = unsafe { start.add(index * page_size) };
                 // SAFETY: as above.
-                unsafe { libc::explicit_bzero(there.cast(), page) }
+                unsafe { libc::explicit_bzero(page.cast(), page_size) }
             }
         }
     }
@@ -70,12 +70,12 @@ mod tests {
         let size = 5 * LARGE + 77;
         let mut block = vec![0_u8; size];
         let written = [0, 1, 4_095, 4_096, 3 * LARGE + 5, size - 1];
-        for at in written {
-            block[at] = 7;
+        for offset in written {
+            block[offset] = 7;
         }
-        let second = block[1..].as_mut_ptr();
+        let start = block[1..].as_mut_ptr();
         // SAFETY: the range is within the vector.
-        unsafe { wipe(second, size - 1) };
+        unsafe { wipe(start, size - 1) };
         assert_eq!(block[0], 7, "the byte before the range is untouched");
         assert!(block[1..].iter().all(|byte| *byte == 0));
         block.fill(9);

@@ -43,13 +43,13 @@ fn listed(addresses: &[IpAddr]) -> String {
 /// configured one, the listen address, the default route's source address, or the machine's only
 /// address.
 pub fn advertised(
-    asked: &str,
+    requested: &str,
     configured: Option<SocketAddr>,
     listen: SocketAddr,
 ) -> Result<SocketAddr, AddressError> {
     let port = if listen.port() == 0 { PORT } else { listen.port() };
-    if !asked.is_empty() {
-        return parse(asked, port).or_else(|refused| of_interface(asked, port)?.ok_or(refused));
+    if !requested.is_empty() {
+        return parse(requested, port).or_else(|error| of_interface(requested, port)?.ok_or(error));
     }
     if let Some(configured) = configured {
         return Ok(configured);
@@ -57,46 +57,46 @@ pub fn advertised(
     if !listen.ip().is_unspecified() {
         return Ok(SocketAddr::new(listen.ip(), port));
     }
-    let found =
+    let detected =
         own_ip().or_else(|| only_ip(getifaddrs().into_iter().flatten().filter_map(named_ip)));
-    found.map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
+    detected.map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
 }
 
 /// Returns the listen address requested at init or join, if it differs from the daemon's. A
 /// different address is only allowed if the daemon uses the default one.
 pub fn listen_override(
-    asked: &str,
+    requested: &str,
     configured: SocketAddr,
 ) -> Result<Option<SocketAddr>, AddressError> {
-    match require_listener(asked, configured) {
-        Err(_) if configured == DEFAULT_LISTEN => match socket_address(asked, PORT) {
+    match require_listener(requested, configured) {
+        Err(_) if configured == DEFAULT_LISTEN => match socket_address(requested, PORT) {
             Some(address) => Ok(address),
-            None => of_interface(asked, PORT)?
-                .ok_or_else(|| AddressError::NotAListenAddress(asked.to_owned())),
+            None => of_interface(requested, PORT)?
+                .ok_or_else(|| AddressError::NotAListenAddress(requested.to_owned())),
         }
         .map(Some),
-        judged => judged.map(|()| None),
+        result => result.map(|()| None),
     }
 }
 
 /// Rejects a listen address that differs from the daemon's. It may be an IP address or an interface
 /// name, with an optional port.
-pub fn require_listener(asked: &str, listen: SocketAddr) -> Result<(), AddressError> {
+pub fn require_listener(requested: &str, listen: SocketAddr) -> Result<(), AddressError> {
     // Docker clients send `0.0.0.0:2377` when the user has not specified an address.
-    if ["", "0.0.0.0:2377"].contains(&asked) {
+    if ["", "0.0.0.0:2377"].contains(&requested) {
         return Ok(());
     }
     let port = if listen.port() == 0 { PORT } else { listen.port() };
-    let named = socket_address(asked, port).map_or_else(|| interface(asked, port), |one| vec![one]);
-    let is_same = |one: &SocketAddr| {
-        let is_everywhere = one.ip().is_unspecified() && listen.ip().is_unspecified();
-        one.port() == port && (is_everywhere || one.ip() == listen.ip())
+    let candidates = socket_address(requested, port).map_or_else(|| interface(requested, port), |address| vec![address]);
+    let is_same = |address: &SocketAddr| {
+        let is_wildcard = address.ip().is_unspecified() && listen.ip().is_unspecified();
+        address.port() == port && (is_wildcard || address.ip() == listen.ip())
     };
-    if named.iter().any(is_same) {
+    if candidates.iter().any(is_same) {
         return Ok(());
     }
-    let wanted = named.first().map_or_else(|| "IP:PORT".to_owned(), ToString::to_string);
-    Err(AddressError::ListenMismatch { asked: asked.to_owned(), wanted, listen })
+    let suggested = candidates.first().map_or_else(|| "IP:PORT".to_owned(), ToString::to_string);
+    Err(AddressError::ListenMismatch { asked: requested.to_owned(), wanted: suggested, listen })
 }
 
 fn socket_address(text: &str, port: u16) -> Option<SocketAddr> {
@@ -123,31 +123,31 @@ fn interface_named(text: &str) -> (&str, Option<u16>) {
 
 /// Returns an interface's addresses, IPv4 first. The list is empty if there is no such interface.
 fn interface(text: &str, port: u16) -> Vec<SocketAddr> {
-    let (name, own_port) = interface_named(text);
+    let (name, explicit_port) = interface_named(text);
     // Treat a failure to list the interfaces as an empty list.
-    let all = getifaddrs().into_iter().flatten().filter(|one| one.interface_name == name);
-    let all = all.filter_map(|one| address_of(&one.address?));
-    let mut all: Vec<SocketAddr> =
-        all.map(|one| SocketAddr::new(one.ip(), own_port.unwrap_or(port))).collect();
-    all.sort_by_key(SocketAddr::is_ipv6);
-    all
+    let entries = getifaddrs().into_iter().flatten().filter(|entry| entry.interface_name == name);
+    let addresses = entries.filter_map(|entry| address_of(&entry.address?));
+    let mut addresses: Vec<SocketAddr> =
+        addresses.map(|address| SocketAddr::new(address.ip(), explicit_port.unwrap_or(port))).collect();
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    addresses
 }
 
 /// Resolves `eth0` or `eth0:PORT`. Returns `None` if the interface does not exist or has no
 /// address.
 fn of_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, AddressError> {
-    let mut all = interface(text, port);
-    if let Some(first) = all.first().copied() {
-        all.retain(|one| one.is_ipv4() == first.is_ipv4());
+    let mut addresses = interface(text, port);
+    if let Some(first) = addresses.first().copied() {
+        addresses.retain(|address| address.is_ipv4() == first.is_ipv4());
     }
-    match all.as_slice() {
+    match addresses.as_slice() {
         [] => Ok(None),
         [address] => Ok(Some(*address)),
-        several => {
+        multiple => {
             let name = interface_named(text).0.to_owned();
             Err(AddressError::Several {
                 name,
-                addresses: several.iter().map(SocketAddr::ip).collect(),
+                addresses: multiple.iter().map(SocketAddr::ip).collect(),
             })
         }
     }
@@ -184,10 +184,10 @@ fn named_ip(interface: InterfaceAddress) -> Option<(String, IpAddr)> {
 /// are ignored because they do not reach other machines.
 fn only_ip(interfaces: impl Iterator<Item = (String, IpAddr)>) -> Option<IpAddr> {
     let is_bridge = |name: &str| name.starts_with("docker") || name.starts_with("br-");
-    let mut outer =
+    let mut external =
         interfaces.filter(|(name, ip)| ip.is_ipv4() && !ip.is_loopback() && !is_bridge(name));
-    let (_, first) = outer.next()?;
-    outer.next().is_none().then_some(first)
+    let (_, first) = external.next()?;
+    external.next().is_none().then_some(first)
 }
 
 #[cfg(test)]
@@ -196,40 +196,40 @@ mod tests {
 
     #[test]
     fn single_address_is_detected_without_a_default_route() {
-        let all = [
+        let interfaces = [
             ("lo", "127.0.0.1"),
             ("docker0", "172.17.0.1"),
             ("eth0", "10.0.0.1"),
             ("eth1", "10.0.1.1"),
         ];
         for (count, expected) in [(2, None), (3, Some("10.0.0.1")), (4, None)] {
-            let some =
-                all[..count].iter().map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()));
-            assert_eq!(only_ip(some), expected.map(|ip| ip.parse().unwrap()), "{count}");
+            let subset =
+                interfaces[..count].iter().map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()));
+            assert_eq!(only_ip(subset), expected.map(|ip| ip.parse().unwrap()), "{count}");
         }
     }
 
     #[test]
     fn requested_address_overrides_configured_and_detected() {
         let any: SocketAddr = "0.0.0.0:2377".parse().unwrap();
-        let given: SocketAddr = "10.0.0.1:5".parse().unwrap();
-        for (asked, configured, listen, expected) in [
-            ("192.0.2.7", Some(given), any, "192.0.2.7:2377"),
+        let custom: SocketAddr = "10.0.0.1:5".parse().unwrap();
+        for (requested, configured, listen, expected) in [
+            ("192.0.2.7", Some(custom), any, "192.0.2.7:2377"),
             ("192.0.2.7:99", None, any, "192.0.2.7:99"),
             ("::1", None, any, "[::1]:2377"),
             ("lo", None, any, "127.0.0.1:2377"),
             ("lo:99", None, any, "127.0.0.1:99"),
-            ("", Some(given), any, "10.0.0.1:5"),
+            ("", Some(custom), any, "10.0.0.1:5"),
             ("", None, "127.0.0.1:0".parse().unwrap(), "127.0.0.1:2377"),
         ] {
-            let found = advertised(asked, configured, listen).unwrap();
-            assert_eq!(found.to_string(), expected, "{asked}");
+            let address = advertised(requested, configured, listen).unwrap();
+            assert_eq!(address.to_string(), expected, "{requested}");
         }
     }
 
     #[test]
     fn mismatched_listen_address_is_rejected_with_a_hint() {
-        for (asked, listen, wanted) in [
+        for (requested, listen, suggested) in [
             ("", "127.0.0.1:2377", None),
             ("0.0.0.0:2377", "127.0.0.1:99", None),
             ("0.0.0.0", "0.0.0.0:99", None),
@@ -247,17 +247,17 @@ mod tests {
             ("0.0.0.0:99", "127.0.0.1:99", Some("0.0.0.0:99")),
             ("nothing0", "0.0.0.0:2377", Some("IP:PORT")),
         ] {
-            let judged = require_listener(asked, listen.parse().unwrap());
-            let flag = judged.err().map(|error| error.to_string());
-            let end = wanted.map(|wanted| format!("start cofferd with --listen-addr {wanted}"));
-            assert_eq!(flag.is_some(), end.is_some(), "{asked} at {listen}: {flag:?}");
-            assert!(flag.unwrap_or_default().ends_with(&end.unwrap_or_default()), "{asked}");
+            let result = require_listener(requested, listen.parse().unwrap());
+            let message = result.err().map(|error| error.to_string());
+            let hint = suggested.map(|suggested| format!("start cofferd with --listen-addr {suggested}"));
+            assert_eq!(message.is_some(), hint.is_some(), "{requested} at {listen}: {message:?}");
+            assert!(message.unwrap_or_default().ends_with(&hint.unwrap_or_default()), "{requested}");
         }
     }
 
     #[test]
     fn only_the_default_listen_address_can_be_overridden() {
-        for (asked, configured, expected) in [
+        for (requested, configured, expected) in [
             ("", "0.0.0.0:2377", Ok(None)),
             ("0.0.0.0", "0.0.0.0:2377", Ok(None)),
             ("0.0.0.0:99", "0.0.0.0:2377", Ok(Some("0.0.0.0:99"))),
@@ -267,11 +267,11 @@ mod tests {
             ("0.0.0.0:2377", "127.0.0.1:99", Ok(None)),
             ("0.0.0.0:98", "0.0.0.0:99", Err(())),
         ] {
-            let expected = expected.map(|one| one.map(|one| one.parse().unwrap()));
+            let expected = expected.map(|address| address.map(|address| address.parse().unwrap()));
             assert_eq!(
-                listen_override(asked, configured.parse().unwrap()).map_err(drop),
+                listen_override(requested, configured.parse().unwrap()).map_err(drop),
                 expected,
-                "{asked}"
+                "{requested}"
             );
         }
     }

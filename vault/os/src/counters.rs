@@ -33,9 +33,9 @@ impl<K> Default for CounterOf<K> {
 impl<K: Ord + Copy> CounterOf<K> {
     /// Increments the counter for `key`.
     pub fn count(&self, key: K) {
-        let mut all = self.0.lock();
-        let one = all.entry(key).or_default();
-        *one = one.saturating_add(1);
+        let mut counts = self.0.lock();
+        let count = counts.entry(key).or_default();
+        *count = count.saturating_add(1);
     }
 
     pub fn values(&self) -> BTreeMap<K, u64> {
@@ -60,10 +60,10 @@ pub struct Histogram {
 
 impl Histogram {
     /// Records a sample.
-    pub fn record(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let place = FLUSH_MICROS.partition_point(|bound| *bound < micros);
-        if let Some(count) = self.counts.get(place) {
+    pub fn record(&self, elapsed: Duration) {
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let bucket = FLUSH_MICROS.partition_point(|bound| *bound < micros);
+        if let Some(count) = self.counts.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
         }
         self.sum_micros.fetch_add(micros, Ordering::Relaxed);

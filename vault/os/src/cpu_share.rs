@@ -64,8 +64,8 @@ impl Account {
 
 /// Waits until this step is first in the caller's queue and is allowed to start.
 async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
-    let line = Arc::clone(&account.lock().line);
-    let _first = line.acquire().await;
+    let queue = Arc::clone(&account.lock().line);
+    let _permit = queue.acquire().await;
     let blocked_until = || account.lock().blocked_until(threads);
     while let Some(until) = blocked_until() {
         sleep_until(until).await;
@@ -87,12 +87,12 @@ impl Paces {
     }
 
     pub fn of(&self, key: LimitKey) -> Pace {
-        let new = || {
+        let new_account = || {
             let paid_at = Instant::now();
-            let line = Arc::new(Semaphore::new(1));
-            Mutex::new(Account { paid_at, is_slow: false, running: 0, line })
+            let queue = Arc::new(Semaphore::new(1));
+            Mutex::new(Account { paid_at, is_slow: false, running: 0, line: queue })
         };
-        Pace { account: self.by_caller.of(key, new), threads: self.threads, rest: None }
+        Pace { account: self.by_caller.of(key, new_account), threads: self.threads, rest: None }
     }
 }
 
@@ -144,7 +144,7 @@ impl Pace {
     /// Waits until a step may begin, and returns whether the caller is slow.
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         loop {
-            let waited = self.rest.as_mut().map(|rest| Pin::new(rest).poll(context));
+            let waited = self.rest.as_mut().map(|task| Pin::new(task).poll(context));
             let waited = ready!(waited.unwrap_or(Poll::Ready(Ok(()))));
             self.rest = None;
             if waited.is_err() {
@@ -164,14 +164,14 @@ impl Pace {
 
     /// Charges the caller for a step.
     fn pay(&self, start: Instant, cpu_before: Duration) {
-        let took = start.elapsed();
+        let elapsed = start.elapsed();
         // Reading the CPU time is a system call, so skip it where it can make little difference.
         let cpu =
-            if took < SHORT_STEP / 2 { took } else { thread_cpu_time().saturating_sub(cpu_before) };
+            if elapsed < SHORT_STEP / 2 { elapsed } else { thread_cpu_time().saturating_sub(cpu_before) };
         let is_long = cpu >= LONG_STEP;
         let mut account = self.account.lock();
         account.running -= 1;
-        account.paid_at += price(took, cpu, Arc::strong_count(&self.account)) / self.threads;
+        account.paid_at += price(elapsed, cpu, Arc::strong_count(&self.account)) / self.threads;
         // A single-threaded runtime cannot move its work to another thread.
         if is_long
             && !account.is_slow
@@ -206,11 +206,11 @@ mod tests {
         tokio::spawn(paces.of(LimitKey::User(1)).run(async { spin(LONG_STEP) })).await.unwrap();
         // This step only finishes after another caller's step has run.
         let other = paces.of(LimitKey::User(2));
-        let send = |done: std::sync::mpsc::Sender<()>| async move { done.send(()) };
+        let send = |sender: std::sync::mpsc::Sender<()>| async move { sender.send(()) };
         let wait = async move {
-            let (done, finished) = std::sync::mpsc::channel();
-            tokio::spawn(other.run(send(done)));
-            finished.recv_timeout(Duration::from_mins(1))
+            let (sender, receiver) = std::sync::mpsc::channel();
+            tokio::spawn(other.run(send(sender)));
+            receiver.recv_timeout(Duration::from_mins(1))
         };
         assert_eq!(tokio::spawn(paces.of(LimitKey::User(1)).run(wait)).await.unwrap(), Ok(()));
     }
@@ -249,15 +249,15 @@ mod tests {
     #[tokio::test]
     async fn busy_caller_does_not_starve_another() {
         let paces = Paces::new(1);
-        let done = Arc::new(AtomicUsize::new(0));
-        let call = async |done: Arc<AtomicUsize>| {
+        let completed = Arc::new(AtomicUsize::new(0));
+        let call = async |completed: Arc<AtomicUsize>| {
             std::thread::sleep(5 * BURST);
-            done.fetch_add(1, Ordering::Relaxed);
+            completed.fetch_add(1, Ordering::Relaxed);
         };
         for _ in 0..100 {
-            tokio::spawn(paces.of(LimitKey::User(1)).run(call(Arc::clone(&done))));
+            tokio::spawn(paces.of(LimitKey::User(1)).run(call(Arc::clone(&completed))));
         }
-        let other = paces.of(LimitKey::User(2)).run(async move { done.load(Ordering::Relaxed) });
+        let other = paces.of(LimitKey::User(2)).run(async move { completed.load(Ordering::Relaxed) });
         let before = tokio::spawn(other).await.unwrap();
         assert!(before < 100, "it ran after {before} calls");
     }

@@ -30,8 +30,8 @@ impl Space {
     pub fn watch(path: PathBuf) -> io::Result<Self> {
         let space = Self { path: Arc::new(path), free: Arc::default() };
         space.refresh()?;
-        let again = space.clone();
-        tokio::spawn(async move { again.refresh_forever().await });
+        let monitor = space.clone();
+        tokio::spawn(async move { monitor.refresh_forever().await });
         Ok(space)
     }
 

@@ -19,11 +19,11 @@ pub fn after_disk_fault(fault: &dyn std::error::Error) {
 }
 
 /// Exits because a write or flush is hanging. A restart will show whether the disk has recovered.
-pub fn after_disk_lost(files: &'static str, took: Duration) {
+pub fn after_disk_lost(files: &'static str, elapsed: Duration) {
     tracing::error!(
         files,
         "the disk has not responded for {} s: exiting, so that a new process can retry",
-        took.as_secs()
+        elapsed.as_secs()
     );
     simulation::end(75);
 }

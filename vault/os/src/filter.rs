@@ -104,11 +104,11 @@ impl Filter {
     }
 
     fn is_protected(&self, path: &Path) -> io::Result<bool> {
-        let found = fs::symlink_metadata(path)?;
+        let metadata = fs::symlink_metadata(path)?;
         // A rootless daemon's own user is mapped to 0.
-        let is_owned = found.uid() == 0 || self.is_rootless && found.uid() == UNMAPPED_UID;
-        let is_sticky = found.is_dir() && found.mode() & 0o1000 != 0;
-        Ok(is_owned && (found.mode() & 0o022 == 0 || is_sticky || found.is_symlink()))
+        let is_owned = metadata.uid() == 0 || self.is_rootless && metadata.uid() == UNMAPPED_UID;
+        let is_sticky = metadata.is_dir() && metadata.mode() & 0o1000 != 0;
+        Ok(is_owned && (metadata.mode() & 0o022 == 0 || is_sticky || metadata.is_symlink()))
     }
 }
 

@@ -38,8 +38,8 @@ pub fn hostname() -> String {
     if let Some(simulation) = simulation::simulation() {
         return simulation.hostname();
     }
-    let own = rustix::system::uname();
-    let plain = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '-' };
-    let name: String = own.nodename().to_bytes().iter().take(HOST_BYTES_MAX).map(plain).collect();
+    let uname = rustix::system::uname();
+    let sanitize = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '-' };
+    let name: String = uname.nodename().to_bytes().iter().take(HOST_BYTES_MAX).map(sanitize).collect();
     if name.is_empty() { "localhost".to_owned() } else { name }
 }

@@ -13,9 +13,9 @@ use zeroize::Zeroizing;
 /// other caller is recorded under its own UID, because a process without a login ID can choose one.
 pub fn of(pid: Option<i32>, uid: u32) -> Option<Arc<str>> {
     let login_id = || fs::read_to_string(format!("/proc/{}/loginuid", pid?)).ok()?.parse().ok();
-    let by_sudo = || sudo_uid(&Zeroizing::new(fs::read(format!("/proc/{}/environ", pid?)).ok()?));
+    let sudo_user = || sudo_uid(&Zeroizing::new(fs::read(format!("/proc/{}/environ", pid?)).ok()?));
     let is_user = |id: &u32| ![0, u32::MAX].contains(id);
-    let user = if uid == 0 { login_id().filter(is_user).or_else(by_sudo) } else { Some(uid) };
+    let user = if uid == 0 { login_id().filter(is_user).or_else(sudo_user) } else { Some(uid) };
     let user = user.filter(is_user)?;
     // Only read `/etc/passwd`, because a lookup in a directory service could block. Users who are
     // not in the file are recorded by UID.
@@ -28,7 +28,7 @@ pub fn of(pid: Option<i32>, uid: u32) -> Option<Arc<str>> {
 
 fn sudo_uid(environment: &[u8]) -> Option<u32> {
     let value =
-        environment.split(|byte| *byte == 0).find_map(|one| one.strip_prefix(b"SUDO_UID="))?;
+        environment.split(|byte| *byte == 0).find_map(|variable| variable.strip_prefix(b"SUDO_UID="))?;
     str::from_utf8(value).ok()?.parse().ok()
 }
 

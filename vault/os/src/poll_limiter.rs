@@ -20,19 +20,19 @@ impl PollLimiter {
         Self::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
     }
 
-    fn new(at_once: usize) -> Self {
-        Self(Semaphore::new(at_once))
+    fn new(permits: usize) -> Self {
+        Self(Semaphore::new(permits))
     }
 
     /// Runs a future, acquiring a permit for each poll.
     pub async fn take<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
-            let turn = self.0.acquire().await;
+            let permit = self.0.acquire().await;
             let step = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
-            drop(turn);
+            drop(permit);
             match step {
-                Poll::Ready(done) => return done,
+                Poll::Ready(output) => return output,
                 Poll::Pending => woken().await,
             }
         }
@@ -60,24 +60,24 @@ mod tests {
 
     #[tokio::test]
     async fn permit_is_required_per_poll_and_released_while_pending() {
-        let turns = PollLimiter::new(1);
+        let limiter = PollLimiter::new(1);
         let steps = Cell::new(0);
         let two_steps = async {
             steps.set(steps.get() + 1);
             yield_now().await;
             steps.set(steps.get() + 1);
         };
-        let held = turns.0.acquire().await.unwrap();
-        let mut work = pin!(turns.take(two_steps));
+        let permit = limiter.0.acquire().await.unwrap();
+        let mut work = pin!(limiter.take(two_steps));
         assert!(timeout(Duration::from_millis(1), work.as_mut()).await.is_err());
         assert_eq!(steps.get(), 0, "the future ran without a permit");
-        drop(held);
+        drop(permit);
         work.await;
         assert_eq!(steps.get(), 2);
         // A future that stays pending does not hold a permit.
-        let mut never = pin!(turns.take(std::future::pending::<()>()));
-        assert!(timeout(Duration::from_millis(1), never.as_mut()).await.is_err());
-        let other = turns.take(sleep(Duration::from_millis(1)));
+        let mut pending = pin!(limiter.take(std::future::pending::<()>()));
+        assert!(timeout(Duration::from_millis(1), pending.as_mut()).await.is_err());
+        let other = limiter.take(sleep(Duration::from_millis(1)));
         timeout(Duration::from_secs(10), other).await.unwrap();
     }
 }

@@ -12,14 +12,14 @@ pub fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables = tables.map(|path| fs::read_to_string(path).unwrap_or_default());
     let sockets = tables.iter().flat_map(|table| conflicting_inodes(table, addr));
-    let sockets: Vec<PathBuf> = sockets.map(|one| format!("socket:[{one}]").into()).collect();
-    let has_one = |pid: &u32| {
-        let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        let mut links = open.filter_map(|entry| fs::read_link(entry.path()).ok());
+    let sockets: Vec<PathBuf> = sockets.map(|inode| format!("socket:[{inode}]").into()).collect();
+    let holds_socket = |pid: &u32| {
+        let fds = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        let mut links = fds.filter_map(|entry| fs::read_link(entry.path()).ok());
         links.any(|link| sockets.contains(&link))
     };
-    let all = fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let pid = pids.find(has_one)?;
+    let entries = fs::read_dir("/proc").ok()?.flatten();
+    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let pid = pids.find(holds_socket)?;
     Some((pid, fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned()))
 }

@@ -91,13 +91,13 @@ mod tests {
 
     #[tokio::test]
     async fn work_runs_on_separate_lower_priority_threads() {
-        let aside = SideRuntime::start("cofferd-nodes", NICE);
-        let find = || {
+        let runtime = SideRuntime::start("cofferd-nodes", NICE);
+        let thread_info = || {
             let thread = std::thread::current().name().map(str::to_owned);
             (thread, getpriority_process(None).unwrap())
         };
-        let (_, usual) = find();
-        let (thread, nice) = aside.spawn(async move { find() }).await.unwrap();
-        assert_eq!((thread.as_deref(), nice), (Some("cofferd-nodes"), (usual + NICE).min(19)));
+        let (_, default_nice) = thread_info();
+        let (thread, nice) = runtime.spawn(async move { thread_info() }).await.unwrap();
+        assert_eq!((thread.as_deref(), nice), (Some("cofferd-nodes"), (default_nice + NICE).min(19)));
     }
 }

@@ -78,7 +78,7 @@ pub async fn blocking_or_never<T: Send + 'static>(work: impl FnOnce() -> T + Sen
         return work();
     }
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(done) => done,
+        Ok(output) => output,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => std::future::pending().await,
     }

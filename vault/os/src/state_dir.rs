@@ -60,22 +60,22 @@ pub struct StateDir {
 impl StateDir {
     /// Creates the directory if needed, checks its permissions and locks it.
     pub fn take(path: &Path) -> Result<Self, HomeError> {
-        let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
+        let io_error = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(failed("create the state directory"))?,
+            result => result.map_err(io_error("create the state directory"))?,
         }
-        let found = fs::symlink_metadata(path).map_err(failed("inspect"))?;
-        if !found.is_dir() {
+        let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
+        if !metadata.is_dir() {
             return Err(HomeError::NotADirectory { path: path.to_owned(), flag: "--state-dir" });
         }
-        let mode = found.permissions().mode() & 0o7777;
+        let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
             return Err(HomeError::Open { path: path.to_owned(), mode });
         }
         let user = rustix::process::geteuid().as_raw();
-        if found.uid() != user {
-            return Err(HomeError::Owner { path: path.to_owned(), owner: found.uid(), user });
+        if metadata.uid() != user {
+            return Err(HomeError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
         }
         Ok(Self { path: path.to_owned(), _lock: lock(path)? })
     }
@@ -88,48 +88,48 @@ impl StateDir {
 
 /// Reads a key file, provided that no other user could have read or written it.
 pub fn read_closed(path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
-    let failed =
+    let io_error =
         |call| move |source: io::Error| HomeError::Io { call, path: path.to_owned(), source };
     // The path could be a symlink or a FIFO, so do not follow links and do not block.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
         Err(rustix::io::Errno::LOOP) => return Err(HomeError::NotAFile { path: path.to_owned() }),
-        opened => fs::File::from(opened.map_err(|error| failed("open")(error.into()))?),
+        opened => fs::File::from(opened.map_err(|error| io_error("open")(error.into()))?),
     };
-    let found = file.metadata().map_err(failed("inspect"))?;
-    if !found.is_file() {
+    let metadata = file.metadata().map_err(io_error("inspect"))?;
+    if !metadata.is_file() {
         return Err(HomeError::NotAFile { path: path.to_owned() });
     }
-    let mode = found.permissions().mode() & 0o7777;
+    let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
         return Err(HomeError::OpenFile { path: path.to_owned(), mode });
     }
     let user = rustix::process::geteuid().as_raw();
-    if found.uid() != user {
-        return Err(HomeError::Owner { path: path.to_owned(), owner: found.uid(), user });
+    if metadata.uid() != user {
+        return Err(HomeError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
     }
-    let length = usize::try_from(found.len()).unwrap_or(0);
+    let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.saturating_add(1)));
-    io::Read::read_to_end(&mut &file, &mut bytes).map_err(failed("read"))?;
+    io::Read::read_to_end(&mut &file, &mut bytes).map_err(io_error("read"))?;
     Ok(bytes)
 }
 
 fn lock(directory: &Path) -> Result<fs::File, HomeError> {
     let path = directory.join(LOCK);
-    let failed = |call| {
+    let io_error = |call| {
         let path = path.clone();
         move |source: rustix::io::Errno| HomeError::Io { call, path, source: source.into() }
     };
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let mode = Mode::RUSR | Mode::WUSR;
-    let file = rustix::fs::open(&path, flags, mode).map_err(failed("open"))?;
+    let file = rustix::fs::open(&path, flags, mode).map_err(io_error("open"))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let pid = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
             return Err(HomeError::Held { path: directory.to_owned(), pid });
         }
-        Err(other) => return Err(failed("lock")(other)),
+        Err(other) => return Err(io_error("lock")(other)),
     }
     let file = fs::File::from(file);
     let pid = format!("{}\n", std::process::id());
@@ -153,18 +153,18 @@ impl RunDir {
     /// Creates the directory if needed and sets its mode. A rootless daemon's directory is private
     /// to its user.
     pub fn take(path: &Path, is_rootless: bool) -> Result<Self, HomeError> {
-        let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
+        let io_error = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(failed("create the run directory"))?,
+            result => result.map_err(io_error("create the run directory"))?,
         }
-        let found = fs::symlink_metadata(path).map_err(failed("inspect"))?;
-        if !found.is_dir() {
+        let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
+        if !metadata.is_dir() {
             return Err(HomeError::NotADirectory { path: path.to_owned(), flag: "--run-dir" });
         }
         let user = rustix::process::geteuid().as_raw();
-        if found.uid() != user {
-            return Err(HomeError::Owner { path: path.to_owned(), owner: found.uid(), user });
+        if metadata.uid() != user {
+            return Err(HomeError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
         }
         // The group's ID is not mapped in a user namespace, so it cannot be assigned.
         let groups = fs::read_to_string(GROUPS).unwrap_or_default();
@@ -221,13 +221,13 @@ impl RunDir {
     }
 
     fn set_access(&self, path: &Path, mode: u32) -> Result<(), HomeError> {
-        let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
+        let io_error = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         if let Some(group) = self.group {
             std::os::unix::fs::chown(path, None, Some(group))
-                .map_err(failed("change the group of"))?;
+                .map_err(io_error("change the group of"))?;
         }
         let mode = fs::Permissions::from_mode(mode);
-        fs::set_permissions(path, mode).map_err(failed("set the mode of"))
+        fs::set_permissions(path, mode).map_err(io_error("set the mode of"))
     }
 }
 
@@ -247,13 +247,13 @@ mod tests {
     // Covers case 36 in docs/attacks.md.
     #[test]
     fn state_directory_accessible_to_others_is_rejected() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("state");
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("state");
         fs::create_dir(&path).unwrap();
         for mode in [0o755, 0o710, 0o701, 0o770] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             match StateDir::take(&path).err() {
-                Some(HomeError::Open { mode: found, .. }) => assert_eq!(found, mode),
+                Some(HomeError::Open { mode: actual, .. }) => assert_eq!(actual, mode),
                 other => panic!("mode {mode:o}: {other:?}"),
             }
         }
@@ -263,12 +263,12 @@ mod tests {
 
     #[test]
     fn state_directory_lock_is_exclusive() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("state");
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("state");
         let first = StateDir::take(&path).ok().unwrap();
         let pid = Some(std::process::id());
         match StateDir::take(&path).err() {
-            Some(HomeError::Held { pid: found, .. }) => assert_eq!(found, pid),
+            Some(HomeError::Held { pid: actual, .. }) => assert_eq!(actual, pid),
             other => panic!("{other:?}"),
         }
         drop(first);
@@ -278,9 +278,9 @@ mod tests {
     // Covers case 36 in docs/attacks.md.
     #[test]
     fn key_file_must_be_private_and_not_a_symlink() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("key");
-        let link = folder.path().join("link");
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("key");
+        let link = dir.path().join("link");
         fs::write(&path, "key").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         for mode in [0o600, 0o400] {
@@ -288,11 +288,11 @@ mod tests {
             assert_eq!(read_closed(&path).unwrap().as_slice(), b"key");
         }
         assert!(matches!(read_closed(&link), Err(HomeError::NotAFile { .. })));
-        assert!(matches!(read_closed(folder.path()), Err(HomeError::NotAFile { .. })));
+        assert!(matches!(read_closed(dir.path()), Err(HomeError::NotAFile { .. })));
         for mode in [0o644, 0o640, 0o602, 0o666, 0o700 | 0o010] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             match read_closed(&path).err() {
-                Some(HomeError::OpenFile { mode: found, .. }) => assert_eq!(found, mode),
+                Some(HomeError::OpenFile { mode: actual, .. }) => assert_eq!(actual, mode),
                 other => panic!("mode {mode:o}: {other:?}"),
             }
         }
@@ -301,18 +301,18 @@ mod tests {
     // Covers case 36 in docs/attacks.md.
     #[test]
     fn symlink_or_file_is_rejected_as_state_directory() {
-        let folder = coffer_testkit::folder();
-        let real = folder.path().join("real");
-        let link = folder.path().join("link");
+        let dir = coffer_testkit::folder();
+        let real = dir.path().join("real");
+        let link = dir.path().join("link");
         fs::DirBuilder::new().mode(0o700).create(&real).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
-        let file = folder.path().join("file");
+        let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
         for path in [link, file] {
-            let refused = StateDir::take(&path).err().unwrap();
-            let expected =
-                matches!(refused, HomeError::NotADirectory { .. } | HomeError::Io { .. });
-            assert!(expected, "{refused}");
+            let error = StateDir::take(&path).err().unwrap();
+            let is_expected =
+                matches!(error, HomeError::NotADirectory { .. } | HomeError::Io { .. });
+            assert!(is_expected, "{error}");
         }
     }
 }

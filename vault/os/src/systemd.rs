@@ -34,8 +34,8 @@ mod tests {
 
     #[test]
     fn notification_reaches_the_socket() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("notify");
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("notify");
         let systemd = UnixDatagram::bind(&path).unwrap();
         notify(Some(path.as_os_str()), READY);
         let mut text = [0; 32];

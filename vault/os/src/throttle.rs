@@ -37,8 +37,8 @@ impl Cooldown {
     }
 }
 
-fn pause(took: Duration) -> Duration {
-    took.saturating_mul(PAUSE_RATIO).min(PAUSE_MAX)
+fn pause(elapsed: Duration) -> Duration {
+    elapsed.saturating_mul(PAUSE_RATIO).min(PAUSE_MAX)
 }
 
 #[cfg(test)]

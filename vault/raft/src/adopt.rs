@@ -39,18 +39,18 @@ impl ViewReader {
 
 impl View {
     /// Emits the view's records in the order in which they must be read back.
-    pub fn push_records(&self, take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        push_records(self, take)
+    pub fn push_records(&self, emit: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        push_records(self, emit)
     }
 
     /// Writes the view as a snapshot to an empty directory, so that consensus can start from it.
     pub fn write_snapshot(
         &self,
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         key: DataKey<'_>,
         cluster: ClusterId,
     ) -> io::Result<()> {
-        write_snapshot(self, folder, key, cluster).map(|_| ())
+        write_snapshot(self, dir, key, cluster).map(|_| ())
     }
 }
 
@@ -58,8 +58,8 @@ impl View {
 /// The index after the view's last entry is a safe choice, because a leader's first entry never
 /// creates a manager.
 #[must_use]
-pub fn adopt(view: View, own: ListedManager) -> View {
+pub fn adopt(view: View, local: ListedManager) -> View {
     // Attribute the membership to the view's last entry, so that it supersedes all earlier ones.
-    let membership = StoredMembership::new(view.applied, sole_voter(own));
+    let membership = StoredMembership::new(view.applied, sole_voter(local));
     View { membership, ..view }
 }

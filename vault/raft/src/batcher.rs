@@ -68,42 +68,42 @@ impl Drop for InFlightGuard<'_> {
 impl ProposalBatcher {
     /// Starts the batching task, which runs until Raft stops.
     pub(super) fn start(raft: Raft<Types, Machine>) -> Self {
-        let (queue, asks) = mpsc::channel(QUEUE_MAX);
-        let open = Arc::new(AtomicUsize::new(0));
-        tokio::spawn(submit_batches(raft, asks, Arc::clone(&open)));
-        Self { queue, open }
+        let (queue, receiver) = mpsc::channel(QUEUE_MAX);
+        let pending = Arc::new(AtomicUsize::new(0));
+        tokio::spawn(submit_batches(raft, receiver, Arc::clone(&pending)));
+        Self { queue, open: pending }
     }
 
     /// Submits a proposal and waits until it is applied or rejected.
     pub(super) async fn write(&self, proposal: Proposal) -> Result<WriteResult, RaftStopped> {
         self.open.fetch_add(1, Ordering::Relaxed);
-        let _open = InFlightGuard(&self.open);
-        let (responder, written) = ProgressResponder::complete_only();
+        let _guard = InFlightGuard(&self.open);
+        let (responder, response) = ProgressResponder::complete_only();
         self.queue.send(QueuedProposal { proposal, responder }).await.map_err(|_| RaftStopped)?;
-        written.await.map_err(|_| RaftStopped)
+        response.await.map_err(|_| RaftStopped)
     }
 }
 
 async fn submit_batches(
     raft: Raft<Types, Machine>,
-    mut asks: mpsc::Receiver<QueuedProposal>,
-    open: Arc<AtomicUsize>,
+    mut receiver: mpsc::Receiver<QueuedProposal>,
+    pending: Arc<AtomicUsize>,
 ) {
-    let mut together = Vec::new();
-    while asks.recv_many(&mut together, BATCH_MAX).await > 0 {
-        let in_flight = open.load(Ordering::Relaxed);
-        if in_flight > together.len() {
+    let mut batch = Vec::new();
+    while receiver.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        let in_flight = pending.load(Ordering::Relaxed);
+        if in_flight > batch.len() {
             // Let callers that are about to propose join this batch.
-            if in_flight >= BUSY_PROPOSALS && together.iter().all(QueuedProposal::is_from_tenant) {
+            if in_flight >= BUSY_PROPOSALS && batch.iter().all(QueuedProposal::is_from_tenant) {
                 sleep(LINGER).await;
             } else {
                 yield_now().await;
             }
-            while let Ok(ask) = asks.try_recv() {
-                together.push(ask);
+            while let Ok(queued) = receiver.try_recv() {
+                batch.push(queued);
             }
         }
-        for QueuedProposal { proposal, responder } in together.drain(..) {
+        for QueuedProposal { proposal, responder } in batch.drain(..) {
             // Returning drops the responders, which tells waiting callers that Raft has stopped.
             if raft.client_write_ff(proposal, Some(responder)).await.is_err() {
                 return;

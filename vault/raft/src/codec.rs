@@ -98,12 +98,12 @@ fn level_to(level: Level) -> u32 {
 
 /// Decodes a feature level, and rejects it if this build does not support it. `version` is a
 /// release that supports the level, for use in the error message.
-fn level_from(stored: u32, version: &str, known: Level) -> Result<Level, CodecError> {
-    let needed = Level(stored).max(Level::FIRST);
-    if needed > known {
-        return Err(CodecError::NewerLevel { needed, known, version: version.to_owned() });
+fn level_from(stored: u32, version: &str, supported: Level) -> Result<Level, CodecError> {
+    let required = Level(stored).max(Level::FIRST);
+    if required > supported {
+        return Err(CodecError::NewerLevel { needed: required, known: supported, version: version.to_owned() });
     }
-    Ok(needed)
+    Ok(required)
 }
 
 /// Encodes an optional data key digest.
@@ -143,13 +143,13 @@ pub(super) fn decode_payload(bytes: impl Buf) -> Result<Payload, CodecError> {
     decode_payload_up_to(Level::known(), bytes)
 }
 
-/// Like `decode_payload`, but acts as a build that supports feature levels only up to `known`.
-fn decode_payload_up_to(known: Level, bytes: impl Buf) -> Result<Payload, CodecError> {
+/// Like `decode_payload`, but acts as a build that supports feature levels only up to `supported`.
+fn decode_payload_up_to(supported: Level, bytes: impl Buf) -> Result<Payload, CodecError> {
     let entry: stored::Entry = bound::decode_stored(bytes)?;
     Ok(match entry.payload.ok_or(CodecError::UnknownAction)? {
         stored::entry::Payload::Blank(_) => Payload::Blank,
         stored::entry::Payload::Command(command) => {
-            Payload::Normal(Proposal(Arc::new(command::from_stored(command, known)?)))
+            Payload::Normal(Proposal(Arc::new(command::from_stored(command, supported)?)))
         }
         stored::entry::Payload::Membership(membership) => {
             Payload::Membership(membership_from(Some(membership))?)

@@ -33,5 +33,5 @@ pub(super) fn config(cluster: &ClusterId) -> Result<Config, String> {
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     };
-    config.validate().map_err(|invalid| invalid.to_string())
+    config.validate().map_err(|error| error.to_string())
 }

@@ -39,13 +39,13 @@ pub(crate) struct LeaderLog<'a> {
 
 impl Conflict {
     /// Reads the record of an earlier conflict from the cluster's directory.
-    pub(crate) fn load(folder: Arc<dyn Folder>) -> io::Result<Self> {
-        let index = match folder.read(CONFLICT_FILE) {
+    pub(crate) fn load(dir: Arc<dyn Folder>) -> io::Result<Self> {
+        let index = match dir.read(CONFLICT_FILE) {
             Ok(text) => OnceLock::from(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
             Err(error) => return Err(error),
         };
-        Ok(Self { folder, index })
+        Ok(Self { folder: dir, index })
     }
 
     pub(crate) fn index(&self) -> Option<u64> {
@@ -54,8 +54,8 @@ impl Conflict {
 
     /// Fails once a conflict has been found. Every Raft call, in either direction, must pass this.
     pub(crate) fn require_none(&self) -> Result<(), Status> {
-        let stopped = "this manager has stopped because its log conflicts with the leader's";
-        self.index().map_or(Ok(()), |_| Err(Status::failed_precondition(stopped)))
+        let message = "this manager has stopped because its log conflicts with the leader's";
+        self.index().map_or(Ok(()), |_| Err(Status::failed_precondition(message)))
     }
 
     /// Checks a leader's message before Raft sees it, and stops this manager if it conflicts.
@@ -65,8 +65,8 @@ impl Conflict {
         log: &LogStore,
         leader: LeaderLog<'_>,
     ) -> Result<(), Status> {
-        let continues = log.committed().is_none_or(|committed| leader.plainly_continues(committed));
-        if (!continues || leader.reuses_ids(log))
+        let is_continuation = log.committed().is_none_or(|committed| leader.plainly_continues(committed));
+        if (!is_continuation || leader.reuses_ids(log))
             && let Some(committed) = Box::pin(leader.contradicted(raft, log)).await
         {
             self.record(raft, committed.index()).await;
@@ -83,9 +83,9 @@ impl Conflict {
             index,
             "the leader lacks changes that this manager has committed, so this manager has stopped serving: see coffer status"
         );
-        let folder = Arc::clone(&self.folder);
+        let dir = Arc::clone(&self.folder);
         let text = format!("{index}\n");
-        let write = move || folder::replace(folder.as_ref(), CONFLICT_FILE, text.as_bytes());
+        let write = move || folder::replace(dir.as_ref(), CONFLICT_FILE, text.as_bytes());
         if let Err(error) = simulation::blocking(write).await.flatten() {
             tracing::error!(%error, "cannot record the conflict on disk");
         }
@@ -101,12 +101,12 @@ pub(crate) async fn check_candidate(
     raft: &Raft<Types, Machine>,
     term_bounds: Vec<LogId>,
 ) -> Result<(), Status> {
-    let compared = raft.with_raft_state(move |state| {
+    let comparison = raft.with_raft_state(move |state| {
         state.local_committed().is_some_and(|committed| {
             term_bounds.iter().any(|id| contradicts(*id, *committed, state.log_ids.get(id.index())))
         })
     });
-    if compared.await.unwrap_or(false) {
+    if comparison.await.unwrap_or(false) {
         return Err(Status::failed_precondition("the candidate's log lacks committed entries"));
     }
     Ok(())
@@ -122,7 +122,7 @@ impl<'a> LeaderLog<'a> {
     pub(crate) fn reuses_ids(&self, log: &LogStore) -> bool {
         let sent = self.entries.iter().filter_map(|entry| Some((entry.log_id, stamp(entry)?)));
         let mut stamps = self.previous.into_iter().chain(sent);
-        stamps.any(|(id, sent)| log.stamp_of(id).is_some_and(|local| local != sent))
+        stamps.any(|(id, sent_stamp)| log.stamp_of(id).is_some_and(|local| local != sent_stamp))
     }
 
     fn all_ids(&self) -> impl Iterator<Item = LogId> {
@@ -140,13 +140,13 @@ impl<'a> LeaderLog<'a> {
     async fn contradicted(&self, raft: &Raft<Types, Machine>, log: &LogStore) -> Option<LogId> {
         let vote = self.vote;
         let ids: Vec<_> = self.all_ids().collect();
-        let compared = raft.with_raft_state(move |state| {
+        let comparison = raft.with_raft_state(move |state| {
             // A deposed leader may lack committed entries. Raft rejects it by its vote.
             let committed = *state.local_committed().filter(|_| vote >= *state.vote_ref())?;
             let differs = |id: &LogId| contradicts(*id, committed, state.log_ids.get(id.index()));
             Some((committed, ids.iter().any(differs)))
         });
-        let (committed, has_other_id) = compared.await.ok()??;
+        let (committed, has_other_id) = comparison.await.ok()??;
         let differs = has_other_id
             || self.reuses_ids(log)
             || self.has_other_payload(committed, log.clone()).await;
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn only_incompatible_log_ids_contradict_a_committed_entry() {
         let id = |term, index| log_id(Position { term, node: 1, index });
-        for (leaders, local, expected) in [
+        for (leader_entry, local, expected) in [
             (id(3, 10), Some(id(3, 10)), false),
             (id(2, 5), Some(id(2, 5)), false),
             (id(4, 10), Some(id(3, 10)), true),
@@ -203,7 +203,7 @@ mod tests {
             (id(2, 5), None, false),
             (id(4, 5), None, true),
         ] {
-            assert_eq!(contradicts(leaders, id(3, 10), local), expected, "{leaders} {local:?}");
+            assert_eq!(contradicts(leader_entry, id(3, 10), local), expected, "{leader_entry} {local:?}");
         }
     }
 }

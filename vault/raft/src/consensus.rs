@@ -149,54 +149,54 @@ pub struct Consensus {
 
 impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
-    pub async fn start(start: ConsensusOptions) -> Result<Self, StartError> {
-        let own = start.envelope();
-        let keys = start.keys;
-        let folder = start.snapshot_folder;
-        let audit = start.audit.clone();
-        let cluster = start.cluster;
-        let context = SnapshotContext { folder, keys: Arc::clone(&keys), audit, cluster };
-        let mut watched: Vec<_> = start.audit.pulses();
-        let snapshots = Arc::clone(&context.folder);
+    pub async fn start(options: ConsensusOptions) -> Result<Self, StartError> {
+        let local = options.envelope();
+        let keys = options.keys;
+        let dir = options.snapshot_folder;
+        let audit = options.audit.clone();
+        let cluster = options.cluster;
+        let context = SnapshotContext { folder: dir, keys: Arc::clone(&keys), audit, cluster };
+        let mut pulses: Vec<_> = options.audit.pulses();
+        let snapshot_dir = Arc::clone(&context.folder);
         let machine = Machine::restore(context)?;
         let views = machine.views();
         let events = machine.events();
         let stamps = Arc::clone(&machine.stamps);
         let digests = machine.digests.clone();
-        let conflict = Conflict::load(Arc::clone(&start.log_location.mark.folder));
+        let conflict = Conflict::load(Arc::clone(&options.log_location.mark.folder));
         let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
         let entropy = Box::new(entropy::random::<32>);
         let pulse = Pulse::default();
-        let hooks = WriterHooks { entropy, fault: start.fault, pulse };
-        let place = start.log_location;
-        let options = start.log_options;
-        let opened = open_log(place, start.log_key, options, hooks, machine.applied_index())?;
+        let hooks = WriterHooks { entropy, fault: options.fault, pulse };
+        let location = options.log_location;
+        let log_options = options.log_options;
+        let opened = open_log(location, options.log_key, log_options, hooks, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         let store = log.clone();
         if let Some(applied) = &views.borrow().applied {
             log.vote_at_least(applied);
         }
-        watched.push(("log", log.pulse()));
-        let disk = DiskWatch::start(watched, start.disk_timeouts, start.lost);
+        pulses.push(("log", log.pulse()));
+        let disk = DiskWatch::start(pulses, options.disk_timeouts, options.lost);
         let disk = disk.map_err(StartError::Watch)?;
-        let mut config = config(&start.cluster).map_err(StartError::Raft)?;
+        let mut config = config(&options.cluster).map_err(StartError::Raft)?;
         config.enable_elect = conflict.index().is_none();
         let config = Arc::new(config);
         let peers = Peers {
-            own,
-            dialer: start.dialer,
+            own: local,
+            dialer: options.dialer,
             keys: Arc::clone(&keys),
             conflict: Arc::clone(&conflict),
             followers: Followers::default(),
             views: views.clone(),
             log: log.clone(),
         };
-        let raft = Raft::new(start.raft_id, config, Network(peers.clone()), log.clone(), machine);
+        let raft = Raft::new(options.raft_id, config, Network(peers.clone()), log.clone(), machine);
         let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         let ready = members::wait_for_membership_metrics(&raft).await;
         ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         members::publish_peers(&raft, Arc::clone(&peers.dialer), Arc::clone(&stamps));
-        let job = Housekeeping {
+        let housekeeping = Housekeeping {
             raft: raft.clone(),
             log: log.clone(),
             segment_bytes,
@@ -204,14 +204,14 @@ impl Consensus {
             peers: peers.clone(),
             views: views.clone(),
         };
-        tokio::spawn(run_housekeeping(job));
+        tokio::spawn(run_housekeeping(housekeeping));
         coffer_memory::sys::release_free_memory();
         let batcher = ProposalBatcher::start(raft.clone());
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
             batcher: batcher.clone(),
-            own,
-            snapshots,
+            own: local,
+            snapshots: snapshot_dir,
             keys,
             stamps: Arc::clone(&stamps),
             views: views.clone(),
@@ -224,7 +224,7 @@ impl Consensus {
         let reads = Reads::start(raft.clone(), peers.clone());
         tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.followers.clone()));
         let leader_since = LastEventTime::new();
-        let leads = watch_leadership(&raft, leader_since.clone());
+        let is_leader = watch_leadership(&raft, leader_since.clone());
         let log = log_keys;
         Ok(Self {
             raft,
@@ -234,7 +234,7 @@ impl Consensus {
             reads,
             stamps,
             digests,
-            leads,
+            leads: is_leader,
             leader_since,
             views,
             events,
@@ -260,11 +260,11 @@ impl Consensus {
     }
 
     /// Makes this manager the only voter of a new cluster.
-    pub async fn bootstrap(&self, own: ListedManager) -> Result<(), StartError> {
-        let members = BTreeMap::from([(own.raft_id, Member::from(own))]);
+    pub async fn bootstrap(&self, local: ListedManager) -> Result<(), StartError> {
+        let members = BTreeMap::from([(local.raft_id, Member::from(local))]);
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(refused) => Err(StartError::Raft(refused.to_string())),
+            Err(error) => Err(StartError::Raft(error.to_string())),
         }
     }
 
@@ -272,13 +272,13 @@ impl Consensus {
     pub async fn lead(&self) -> Result<(), ProposeError> {
         // A single voter does not need to wait for the election timeout.
         self.raft.trigger().elect(false).await.map_err(|_| ProposeError::Stopped)?;
-        let led = async {
+        let wait_for_leadership = async {
             let mut metrics = self.raft.metrics();
             while self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_err()
                 && metrics.changed().await.is_ok()
             {}
         };
-        timeout(CONSENSUS_TIMEOUT, led).await.map_err(|_| self.no_response_error())
+        timeout(CONSENSUS_TIMEOUT, wait_for_leadership).await.map_err(|_| self.no_response_error())
     }
 
     /// Commits and applies a command through the leader, and returns its index and outcome.
@@ -306,29 +306,29 @@ impl Consensus {
         }
         if !self.may_forward(&command) {
             // The command cannot be forwarded, so there is no need to keep a copy for a retry.
-            let tried = timeout_at(call_deadline(), self.propose_once(command)).await;
-            return match tried {
-                Ok(Ok(done)) => Ok(done),
+            let attempt = timeout_at(call_deadline(), self.propose_once(command)).await;
+            return match attempt {
+                Ok(Ok(applied)) => Ok(applied),
                 Ok(Err(AttemptError::Stopped)) => Err(ProposeError::Stopped),
                 Ok(Err(AttemptError::NotAccepted)) => Err(self.no_response_error()),
                 Ok(Err(AttemptError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
             };
         }
         let deadline = call_deadline();
-        let mut may_be_done = false;
+        let mut may_be_applied = false;
         loop {
             match timeout_at(deadline, self.propose_once(Arc::clone(&command))).await {
-                Ok(Ok(done)) => return Ok(done),
+                Ok(Ok(applied)) => return Ok(applied),
                 Ok(Err(AttemptError::Stopped)) => return Err(ProposeError::Stopped),
                 Ok(Err(AttemptError::NotAccepted)) => {}
-                Ok(Err(AttemptError::Unknown)) | Err(_) => may_be_done = true,
+                Ok(Err(AttemptError::Unknown)) | Err(_) => may_be_applied = true,
             }
-            if may_be_done && command.request.is_none() || Instant::now() + RETRY > deadline {
+            if may_be_applied && command.request.is_none() || Instant::now() + RETRY > deadline {
                 break;
             }
             self.pause().await?;
         }
-        Err(if may_be_done { ProposeError::Unknown } else { self.no_response_error() })
+        Err(if may_be_applied { ProposeError::Unknown } else { self.no_response_error() })
     }
 
     /// Returns whether the command may be forwarded to another manager.
@@ -341,7 +341,7 @@ impl Consensus {
     pub(super) async fn pause(&self) -> Result<(), ProposeError> {
         let mut metrics = self.raft.server_metrics();
         let leader = metrics.borrow_watched().current_leader;
-        let changed = metrics.wait_until(|now| now.current_leader != leader);
+        let changed = metrics.wait_until(|latest| latest.current_leader != leader);
         match Box::pin(timeout(RETRY, changed)).await {
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Ok(Ok(_)) | Err(_) => Ok(()),
@@ -353,9 +353,9 @@ impl Consensus {
             // A command accepted now could be applied long after the caller has given up.
             return Err(AttemptError::NotAccepted);
         }
-        let again = self.may_forward(&command).then(|| Arc::clone(&command));
-        let written = self.batcher.write(Proposal(command)).await;
-        let leader = match written.map_err(|_: RaftStopped| AttemptError::Stopped)? {
+        let retry_command = self.may_forward(&command).then(|| Arc::clone(&command));
+        let result = self.batcher.write(Proposal(command)).await;
+        let leader = match result.map_err(|_: RaftStopped| AttemptError::Stopped)? {
             Ok(response) => {
                 let outcome = response.data.0.expect("a command has an outcome");
                 return Ok((response.log_id.index(), outcome));
@@ -363,17 +363,17 @@ impl Consensus {
             Err(ClientWriteError::ForwardToLeader(leader)) => leader,
             Err(_) => return Err(AttemptError::Unknown),
         };
-        let while_joining = || members::leader_while_joining(&self.raft, &self.peers.dialer);
-        let Some((id, member)) = leader.leader_id.zip(leader.leader_node).or_else(while_joining)
+        let joining_leader = || members::leader_while_joining(&self.raft, &self.peers.dialer);
+        let Some((id, member)) = leader.leader_id.zip(leader.leader_node).or_else(joining_leader)
         else {
             // Leadership may have been lost after the command was appended to the log.
             return Err(AttemptError::Unknown);
         };
-        let Some(command) = again else { return Err(AttemptError::NotAccepted) };
+        let Some(command) = retry_command else { return Err(AttemptError::NotAccepted) };
         // Box the RPC future. Otherwise it would add kilobytes to every proposal, even on the
         // leader.
         match Box::pin(self.peers.propose(id, &member, &command)).await {
-            Ok(done) => Ok(done),
+            Ok(applied) => Ok(applied),
             Err(ForwardError::NotAccepted) => Err(AttemptError::NotAccepted),
             Err(ForwardError::Unknown) => Err(AttemptError::Unknown),
         }
@@ -384,9 +384,9 @@ impl Consensus {
     pub async fn lead_if_alone(&self) -> Result<(), ProposeError> {
         // Check that the only member is this manager. A new manager's log may end at the first
         // membership entry, which lists only the cluster's first manager.
-        let own = *self.raft.node_id();
+        let local_id = *self.raft.node_id();
         let is_alone = self.raft.with_raft_state(move |state| {
-            state.membership_state.effective().membership().nodes().map(|(id, _)| *id).eq([own])
+            state.membership_state.effective().membership().nodes().map(|(id, _)| *id).eq([local_id])
         });
         match is_alone.await {
             Ok(true) => self.lead().await,
@@ -452,11 +452,11 @@ impl Consensus {
         self.require_no_conflict()?;
         match freshness {
             Freshness::Newest => return self.read().await,
-            Freshness::AtLeast(wanted) if wanted > self.applied_index() => {
+            Freshness::AtLeast(min_index) if min_index > self.applied_index() => {
                 let reached =
-                    Box::pin(timeout_at(call_deadline(), self.wait_until_applied(wanted))).await;
-                let behind = |_| ProposeError::Behind { index: self.view().state.index(), wanted };
-                reached.map_err(behind)?.map_err(|RaftStopped| ProposeError::Stopped)?;
+                    Box::pin(timeout_at(call_deadline(), self.wait_until_applied(min_index))).await;
+                let behind_error = |_| ProposeError::Behind { index: self.view().state.index(), wanted: min_index };
+                reached.map_err(behind_error)?.map_err(|RaftStopped| ProposeError::Stopped)?;
             }
             Freshness::AtLeast(_) | Freshness::Own => {}
         }
@@ -496,18 +496,18 @@ impl Consensus {
     /// Returns the Raft status as seen by this manager.
     pub fn raft_status(&self) -> RaftStatus {
         let mut raft_status = members::raft_status(&self.raft);
-        let silent = match (raft_status.is_leader, raft_status.members.len()) {
+        let silent_millis = match (raft_status.is_leader, raft_status.members.len()) {
             (true, 1) => 0,
             (true, _) => raft_status.millis_since_quorum.unwrap_or(u64::MAX),
             (false, _) => self.rpc_handler.leader_contact.elapsed_millis(),
         };
         // Raft keeps reporting a leader long after it has gone.
-        raft_status.leader = raft_status.leader.filter(|_| silent < LEADER_SILENT_MS);
+        raft_status.leader = raft_status.leader.filter(|_| silent_millis < LEADER_SILENT_MS);
         if *self.leads.borrow() {
             // A member that never responded to this leader counts as silent since the election.
-            let leads_for = self.leader_since.elapsed_millis();
+            let leading_millis = self.leader_since.elapsed_millis();
             for member in &mut raft_status.members {
-                member.silent_millis.get_or_insert(leads_for);
+                member.silent_millis.get_or_insert(leading_millis);
                 let is_behind = member.raft_id != *self.raft.node_id()
                     && member.matched < Some(raft_status.last_index);
                 member.stuck_millis =
@@ -581,18 +581,18 @@ impl Consensus {
     ///
     /// The closure must not read the state again, because that can deadlock with an entry being
     /// applied.
-    pub fn with_state<T>(&self, with_view: impl FnOnce(&State) -> T) -> T {
-        self.with_view(|view| with_view(&view.state))
+    pub fn with_state<T>(&self, read_state: impl FnOnce(&State) -> T) -> T {
+        self.with_view(|view| read_state(&view.state))
     }
 
     /// Runs a closure on the latest view. A nested call would deadlock only if another thread
     /// applied an entry at that moment, so debug builds panic on every nested call.
-    fn with_view<T>(&self, with_view: impl FnOnce(&View) -> T) -> T {
+    fn with_view<T>(&self, read_view: impl FnOnce(&View) -> T) -> T {
         thread_local!(static IS_BORROWED: Cell<bool> = const { Cell::new(false) });
         debug_assert!(!IS_BORROWED.replace(true), "a thread must not lock the state twice");
-        let seen = with_view(&self.views.borrow());
+        let output = read_view(&self.views.borrow());
         debug_assert!(IS_BORROWED.replace(false));
-        seen
+        output
     }
 
     /// Returns the source of the cluster's time.
@@ -615,10 +615,10 @@ impl Consensus {
 
     /// Waits until a snapshot covers everything applied before this call.
     pub async fn snapshot_now(&self) -> Result<(), ProposeError> {
-        let wanted = self.view().applied;
+        let target = self.view().applied;
         let mut metrics = self.raft.metrics();
-        let mut written = pin!(async {
-            while metrics.borrow_watched().snapshot < wanted {
+        let mut snapshot_done = pin!(async {
+            while metrics.borrow_watched().snapshot < target {
                 metrics.changed().await.map_err(|_| ProposeError::Stopped)?;
             }
             Ok(())
@@ -626,8 +626,8 @@ impl Consensus {
         loop {
             // Raft drops the request while it is writing an older snapshot, so keep retrying.
             self.raft.trigger().snapshot().await.map_err(|_| ProposeError::Stopped)?;
-            if let Ok(written) = timeout(SNAPSHOT_RETRY, &mut written).await {
-                return written;
+            if let Ok(result) = timeout(SNAPSHOT_RETRY, &mut snapshot_done).await {
+                return result;
             }
         }
     }
@@ -635,8 +635,8 @@ impl Consensus {
     /// Purges the log entries covered by the newest snapshot, except for the last one.
     pub async fn purge_behind_snapshot(&self) -> Result<(), ProposeError> {
         let snapshot = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index());
-        let Some(upto) = snapshot.and_then(|index| index.checked_sub(1)) else { return Ok(()) };
-        self.raft.trigger().purge_log(upto).await.map_err(|_| ProposeError::Stopped)
+        let Some(purge_index) = snapshot.and_then(|index| index.checked_sub(1)) else { return Ok(()) };
+        self.raft.trigger().purge_log(purge_index).await.map_err(|_| ProposeError::Stopped)
     }
 
     /// Returns the handle that switches the log to the newest disk key.
@@ -651,8 +651,8 @@ impl Consensus {
 
     /// Stops Raft. Acknowledged changes are preserved.
     pub async fn stop(&self) {
-        if let Err(failed) = self.raft.try_shutdown().await {
-            tracing::warn!(error = %failed, "raft did not shut down cleanly");
+        if let Err(error) = self.raft.try_shutdown().await {
+            tracing::warn!(error = %error, "raft did not shut down cleanly");
         }
         self.store.write_committed().await;
     }

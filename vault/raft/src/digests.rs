@@ -68,15 +68,15 @@ impl Digests {
 
 /// Hashes the records that a snapshot of the view would contain.
 fn digest_of(view: &View) -> StateDigest {
-    let mut hash = Context::new(&SHA256);
-    let hashed = push_records(view, |record| {
-        hash.update(record);
+    let mut hasher = Context::new(&SHA256);
+    let result = push_records(view, |record| {
+        hasher.update(record);
         Ok(())
     });
-    hashed.expect("hashing a record cannot fail");
+    result.expect("hashing a record cannot fail");
     StateDigest {
         index: view.applied_index(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        digest: hash.finish().as_ref().to_vec(),
+        digest: hasher.finish().as_ref().to_vec(),
     }
 }

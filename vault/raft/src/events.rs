@@ -46,8 +46,8 @@ struct Ring {
 }
 
 impl Ring {
-    fn after(index: u64, at: Timestamp) -> Self {
-        Self { events: VecDeque::new(), text_bytes: 0, gone: index, gone_at: at }
+    fn after(index: u64, timestamp: Timestamp) -> Self {
+        Self { events: VecDeque::new(), text_bytes: 0, gone: index, gone_at: timestamp }
     }
 }
 
@@ -60,9 +60,9 @@ pub struct Events {
 }
 
 impl Events {
-    /// Creates an empty buffer that starts after `index`, which was applied at time `at`.
-    pub fn after(index: u64, at: Timestamp) -> Self {
-        let ring = Arc::new(Mutex::new(Ring::after(index, at)));
+    /// Creates an empty buffer that starts after `index`, which was applied at time `timestamp`.
+    pub fn after(index: u64, timestamp: Timestamp) -> Self {
+        let ring = Arc::new(Mutex::new(Ring::after(index, timestamp)));
         Self { ring, applied: Arc::new(watch::Sender::new(index)) }
     }
 
@@ -75,8 +75,8 @@ impl Events {
         while ring.events.len() > EVENTS_KEPT || ring.text_bytes > EVENT_TEXT_BYTES_KEPT {
             // Events that share an index are evicted together.
             let oldest = ring.events.front().map(|event| (event.index, event.at));
-            let Some((oldest, at)) = oldest else { break };
-            (ring.gone, ring.gone_at) = (oldest, at);
+            let Some((oldest, timestamp)) = oldest else { break };
+            (ring.gone, ring.gone_at) = (oldest, timestamp);
             while let Some(event) = ring.events.pop_front_if(|event| event.index == oldest) {
                 ring.text_bytes -= event.text_bytes();
             }
@@ -86,8 +86,8 @@ impl Events {
     }
 
     /// Clears the buffer and restarts it after `index`. Used when a snapshot is installed.
-    pub fn restart(&self, index: u64, at: Timestamp) {
-        *self.ring.lock() = Ring::after(index, at);
+    pub fn restart(&self, index: u64, timestamp: Timestamp) {
+        *self.ring.lock() = Ring::after(index, timestamp);
         self.applied.send_replace(index);
     }
 
@@ -106,27 +106,27 @@ impl Events {
         self.ring.lock().gone_at
     }
 
-    /// Returns up to `limit` events after `place`, in order, and the position to resume from.
+    /// Returns up to `limit` events after `cursor`, in order, and the position to resume from.
     pub fn since(
         &self,
-        place: EventCursor,
+        cursor: EventCursor,
         limit: usize,
     ) -> Result<(Vec<Event>, EventCursor), EventsGone> {
         let ring = self.ring.lock();
-        if place.index < ring.gone {
+        if cursor.index < ring.gone {
             return Err(EventsGone { gone: ring.gone });
         }
-        let after = |index| ring.events.partition_point(|event| event.index <= index);
-        let start = after(place.index).saturating_add(place.delivered).min(ring.events.len());
+        let position_after = |index| ring.events.partition_point(|event| event.index <= index);
+        let start = position_after(cursor.index).saturating_add(cursor.delivered).min(ring.events.len());
         let events: Vec<_> = ring.events.range(start..).take(limit).cloned().collect();
         let end = start.saturating_add(events.len());
         let Some(last) = events.last().map(|event| event.index) else {
-            return Ok((events, place));
+            return Ok((events, cursor));
         };
-        let is_cut = ring.events.get(end).is_some_and(|next| next.index == last);
-        let next = if is_cut {
+        let is_split = ring.events.get(end).is_some_and(|next| next.index == last);
+        let next = if is_split {
             let index = last.saturating_sub(1);
-            EventCursor { index, delivered: end.saturating_sub(after(index)) }
+            EventCursor { index, delivered: end.saturating_sub(position_after(index)) }
         } else {
             EventCursor::after(last)
         };
@@ -182,17 +182,17 @@ mod tests {
         );
         events.push(14, vec![event(14)]);
         for limit in 1..=8 {
-            let mut place = EventCursor::after(10);
+            let mut cursor = EventCursor::after(10);
             let mut delivered = Vec::new();
             for _ in 0..8 {
-                let (some, next) = events.since(place, limit).unwrap();
-                assert!(some.len() <= limit, "{limit}");
-                delivered.extend(some.iter().map(|event| (event.index, event.at.nanos())));
-                place = next;
+                let (page, next) = events.since(cursor, limit).unwrap();
+                assert!(page.len() <= limit, "{limit}");
+                delivered.extend(page.iter().map(|event| (event.index, event.at.nanos())));
+                cursor = next;
             }
             let expected = [(11, 0), (13, 0), (13, 1), (13, 2), (13, 3), (13, 4), (14, 0)];
             assert_eq!(
-                (delivered.as_slice(), place),
+                (delivered.as_slice(), cursor),
                 (&expected[..], EventCursor::after(14)),
                 "{limit}"
             );

@@ -59,9 +59,9 @@ fn snapshot_every(state_bytes: u64) -> u64 {
 async fn is_damaged(snapshot: SnapshotFile, reason: &str, peers: &Peers) -> bool {
     let ring = peers.keys.ring();
     let cluster = peers.own.cluster;
-    let read =
+    let verify =
         move || read_view(&snapshot.name, snapshot.folder.as_ref(), &ring, cluster).map(drop);
-    let Err(error) = simulation::blocking_or_never(read).await else {
+    let Err(error) = simulation::blocking_or_never(verify).await else {
         tracing::warn!(reason, "another manager rejected a snapshot that is intact here");
         return false;
     };
@@ -78,45 +78,45 @@ fn exit_if_failed(fatal: &Fatal<Types>) {
 }
 
 /// Triggers snapshots and purges until Raft stops.
-pub(super) async fn run_housekeeping(house: Housekeeping) {
-    let Housekeeping { raft, log, segment_bytes, unapplied, views, peers } = house;
+pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
+    let Housekeeping { raft, log, segment_bytes, unapplied, views, peers } = housekeeping;
     let mut next_verification = Instant::now();
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut at_last_snapshot = 0;
+    let mut bytes_at_snapshot = 0;
     let mut was_long = false;
-    let mut asked = 0;
+    let mut requested_purge = 0;
     // The log may already have been long when this process started.
-    let mut due = unapplied > SNAPSHOT_EVERY_BYTES;
+    let mut is_due = unapplied > SNAPSHOT_EVERY_BYTES;
     loop {
         ticks.tick().await;
         log.write_committed().await;
         let appended = log.appended_bytes();
-        let every = snapshot_every(views.borrow().state.memory_bytes());
-        let more = (every - SNAPSHOT_EVERY_BYTES) / segment_bytes;
+        let interval_bytes = snapshot_every(views.borrow().state.memory_bytes());
+        let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
         let segments = u64::try_from(log.segments()).unwrap_or(u64::MAX);
-        let is_long = segments > SEGMENTS_MAX.saturating_add(more);
-        due |= appended.saturating_sub(at_last_snapshot) > every;
+        let is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
+        is_due |= appended.saturating_sub(bytes_at_snapshot) > interval_bytes;
         // Take a snapshot when the log first has too many segments, so that the code below can
         // purge it. Take another after each further `SEGMENTS_MAX` segments of data, because
         // writers can refill the log between two checks.
-        let behind_snapshot = appended.saturating_sub(at_last_snapshot);
-        due |=
-            is_long && (!was_long || behind_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
+        let since_snapshot = appended.saturating_sub(bytes_at_snapshot);
+        is_due |=
+            is_long && (!was_long || since_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
         was_long = is_long;
         peers.followers.observe(&members::raft_status(&raft));
         if Instant::now() >= next_verification
             && let Some((snapshot, reason)) = peers.followers.take_rejection()
         {
-            due |= is_damaged(snapshot, &reason, &peers).await;
+            is_due |= is_damaged(snapshot, &reason, &peers).await;
             next_verification = Instant::now() + VERIFY_INTERVAL;
         }
-        if due {
+        if is_due {
             if let Err(fatal) = raft.trigger().snapshot().await {
                 return exit_if_failed(&fatal);
             }
-            at_last_snapshot = appended;
-            due = false;
+            bytes_at_snapshot = appended;
+            is_due = false;
         }
         let (snapshot, purged) = {
             // Keep the borrow short, because it blocks Raft's core.
@@ -128,13 +128,13 @@ pub(super) async fn run_housekeeping(house: Housekeeping) {
             }
             (metrics.snapshot.map(|id| id.index()), metrics.purged.map(|id| id.index()))
         };
-        let few = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
-        let upto = if is_long { few } else { few.min(log.before_last(KEEP_BYTES).unwrap_or(0)) };
+        let max_purge = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
+        let purge_index = if is_long { max_purge } else { max_purge.min(log.before_last(KEEP_BYTES).unwrap_or(0)) };
         // Only ever raise the purge index. Raft may defer a purge while a manager is lagging, and
         // must not be given a lower index in the meantime.
-        if upto > asked.max(purged.unwrap_or(0)) {
-            asked = upto;
-            if let Err(fatal) = raft.trigger().purge_log(upto).await {
+        if purge_index > requested_purge.max(purged.unwrap_or(0)) {
+            requested_purge = purge_index;
+            if let Err(fatal) = raft.trigger().purge_log(purge_index).await {
                 return exit_if_failed(&fatal);
             }
         }

@@ -25,26 +25,26 @@ const RECENT_RESPONSE_MS: u64 = 400;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a receiver that tracks whether this manager is the leader. Each time the manager is
-/// elected, the time is recorded in `begun`.
+/// elected, the time is recorded in `elected_at`.
 pub(super) fn watch_leadership(
     raft: &Raft<Types, Machine>,
-    begun: LastEventTime,
+    elected_at: LastEventTime,
 ) -> watch::Receiver<bool> {
-    let (sender, leads) = watch::channel(false);
+    let (sender, receiver) = watch::channel(false);
     let mut metrics = raft.server_metrics();
     tokio::spawn(async move {
         loop {
             let is_leader = metrics.borrow_watched().state == ServerState::Leader;
             if is_leader && !*sender.borrow() {
-                begun.record();
+                elected_at.record();
             }
-            sender.send_if_modified(|leads| std::mem::replace(leads, is_leader) != is_leader);
+            sender.send_if_modified(|current| std::mem::replace(current, is_leader) != is_leader);
             if metrics.changed().await.is_err() {
                 return;
             }
         }
     });
-    leads
+    receiver
 }
 
 /// Gives up leadership whenever the disk hangs. Runs until the disk monitor stops.
@@ -60,7 +60,7 @@ pub(super) async fn step_down_on_disk_hang(
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && leads(&raft) {
             let candidates = candidates(&raft, &followers, &[]);
             let next = successor(&candidates);
-            if next.and_then(|next| next.fitness).is_some_and(|it| !it.has_responsive_disk) {
+            if next.and_then(|next| next.fitness).is_some_and(|fitness| !fitness.has_responsive_disk) {
                 // No voter would do better.
                 sleep(RETRY_DELAY).await;
             } else if !hand_over(&raft, next).await {
@@ -87,7 +87,7 @@ pub(super) fn candidates(
     let others = status.members.iter().filter(|member| member.raft_id != *raft.node_id());
     let candidates = others.filter(|member| member.is_voter).map(|voter| Candidate {
         raft_id: voter.raft_id,
-        is_responsive: voter.silent_millis.is_some_and(|silent| silent < RECENT_RESPONSE_MS),
+        is_responsive: voter.silent_millis.is_some_and(|millis| millis < RECENT_RESPONSE_MS),
         is_being_demoted: demoted.contains(&voter.raft_id),
         fitness: followers.fitness(voter.raft_id),
         lag: voter.matched.map_or(u64::MAX, |matched| status.last_index.saturating_sub(matched)),
@@ -101,19 +101,19 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>, next: Option<&Candida
         return true;
     }
     let Some(next) = next else { return false };
-    let own = *raft.node_id();
+    let local_id = *raft.node_id();
     if raft.trigger().transfer_leader(next.raft_id).await.is_err() {
         return false;
     }
-    let handed = async {
+    let transferred = async {
         let mut metrics = raft.server_metrics();
-        while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == own) {
+        while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == local_id) {
             if metrics.changed().await.is_err() {
                 return;
             }
         }
     };
-    timeout(TRANSFER_TIMEOUT, handed).await.is_ok()
+    timeout(TRANSFER_TIMEOUT, transferred).await.is_ok()
 }
 
 fn leads(raft: &Raft<Types, Machine>) -> bool {

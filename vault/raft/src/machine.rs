@@ -79,8 +79,8 @@ pub(crate) struct DraftFile {
 }
 
 impl DraftFile {
-    pub(crate) fn new(folder: &Arc<dyn Folder>, name: String) -> Arc<Self> {
-        Arc::new(Self { folder: Arc::clone(folder), name })
+    pub(crate) fn new(dir: &Arc<dyn Folder>, name: String) -> Arc<Self> {
+        Arc::new(Self { folder: Arc::clone(dir), name })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -146,24 +146,24 @@ type NewestSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 impl Machine {
     /// Loads the newest snapshot, if there is one.
     pub(super) fn restore(context: SnapshotContext) -> Result<Self, RestoreError> {
-        let io = |name: &str| {
+        let io_error = |name: &str| {
             let name = name.to_owned();
             move |source| RestoreError::Io { name, source }
         };
-        let names = context.folder.names().map_err(io("the directory"))?;
+        let names = context.folder.names().map_err(io_error("the directory"))?;
         for draft in names.iter().filter(|name| name.ends_with(DRAFT_SUFFIX)) {
-            context.folder.remove(draft).map_err(io(draft))?;
+            context.folder.remove(draft).map_err(io_error(draft))?;
         }
         // Flush the snapshot's directory entry: its writer may have crashed before doing so.
-        context.folder.flush().map_err(io("the directory"))?;
+        context.folder.flush().map_err(io_error("the directory"))?;
         let newest = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
         let mut view = View::default();
         let mut snapshot = None;
         if let Some(name) = newest {
             view =
                 read_view(&name, context.folder.as_ref(), &context.keys.ring(), context.cluster)?;
-            let folder = Arc::clone(&context.folder);
-            snapshot = Some((view.meta(), SnapshotFile { folder, name, draft: None, read: None }));
+            let dir = Arc::clone(&context.folder);
+            snapshot = Some((view.meta(), SnapshotFile { folder: dir, name, draft: None, read: None }));
         }
         let events = Events::after(view.state.index(), view.state.clock());
         let stamps = Arc::<Stamps>::default();
@@ -179,11 +179,11 @@ impl Machine {
     }
 
     /// Applies one entry and wakes the affected watchers. Readers are blocked while it runs.
-    pub(super) fn apply_one(&self, entry: Entry, done: &mut ApplyEffects) -> Option<Outcome> {
+    pub(super) fn apply_one(&self, entry: Entry, effects: &mut ApplyEffects) -> Option<Outcome> {
         let mut outcome = None;
         self.published.send_if_modified(|view| {
             let before = view.watched();
-            outcome = view.apply(entry, done);
+            outcome = view.apply(entry, effects);
             view.report_time(&self.stamps);
             view.watched() != before
         });
@@ -195,19 +195,19 @@ impl Machine {
     async fn apply_any(
         &self,
         entry: Entry,
-        done: &mut ApplyEffects,
+        effects: &mut ApplyEffects,
     ) -> io::Result<Option<Outcome>> {
         let is_expensive = matches!(&entry.payload, EntryPayload::Normal(proposal)
             if self.published.borrow().state.cost(&proposal.0.action) >= COST_MAX / 4);
         if !is_expensive {
-            return Ok(self.apply_one(entry, done));
+            return Ok(self.apply_one(entry, effects));
         }
         let mut next = self.published.borrow().clone();
-        let mut results = std::mem::take(done);
+        let mut moved_effects = std::mem::take(effects);
         let applied =
-            simulation::blocking(move || (next.apply(entry, &mut results), next, results));
-        let (outcome, mut view, results) = applied.await?;
-        *done = results;
+            simulation::blocking(move || (next.apply(entry, &mut moved_effects), next, moved_effects));
+        let (outcome, mut view, moved_effects) = applied.await?;
+        *effects = moved_effects;
         self.published.send_if_modified(|published| {
             std::mem::swap(published, &mut view);
             published.report_time(&self.stamps);
@@ -293,7 +293,7 @@ impl View {
         (indexes, epochs, state.lock_version(), state.pending_actions())
     }
 
-    fn apply(&mut self, entry: Entry, done: &mut ApplyEffects) -> Option<Outcome> {
+    fn apply(&mut self, entry: Entry, effects: &mut ApplyEffects) -> Option<Outcome> {
         let id = entry.log_id;
         let previous = self.applied.replace(id);
         if previous
@@ -307,7 +307,7 @@ impl View {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
                 let command = Arc::unwrap_or_clone(proposal.0);
-                Some(self.command(id.index(), command, done))
+                Some(self.command(id.index(), command, effects))
             }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(id), membership);
@@ -317,17 +317,17 @@ impl View {
     }
 
     /// Applies a command, and produces an audit record if a client requested it.
-    fn command(&mut self, index: u64, command: Command, done: &mut ApplyEffects) -> Outcome {
-        let at = command.at;
+    fn command(&mut self, index: u64, command: Command, effects: &mut ApplyEffects) -> Outcome {
+        let timestamp = command.at;
         let request = command.request;
         let actor = command.actor.clone();
         let is_purge = command.action.purges_deleted();
-        let is_asked = actor.is_some()
+        let is_requested = actor.is_some()
             || matches!(
                 command.action,
                 Action::Secret(SecretAction::EndCanary(_) | SecretAction::Rotation(_))
             );
-        let touched = if is_asked || is_purge { command.action.objects() } else { Vec::new() };
+        let touched = if is_requested || is_purge { command.action.objects() } else { Vec::new() };
         let named_versions = command.action.versions();
         let activates = matches!(
             command.action,
@@ -335,36 +335,36 @@ impl View {
         );
         // Ending a canary has no caller, so the record counts toward the audit quota of the user
         // who started the canary.
-        let ended = touched.first().filter(|_| actor.is_none());
-        let author = ended.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
+        let canary_id = touched.first().filter(|_| actor.is_none());
+        let author = canary_id.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.what == Change::CANARY);
-        let is_news = !issued.is_empty() || canary.is_some() || attribution.is_some();
-        if let Some(actor) = actor.or_else(|| is_news.then_some(Actor::CLUSTER)) {
-            let active = |one: &Versioned| one.canary_version().unwrap_or_else(|| one.current());
-            let current = |id: &ObjectId| self.state.any_value(*id).map_or(0, active);
+        let needs_audit = !issued.is_empty() || canary.is_some() || attribution.is_some();
+        if let Some(actor) = actor.or_else(|| needs_audit.then_some(Actor::CLUSTER)) {
+            let active_version = |object: &Versioned| object.canary_version().unwrap_or_else(|| object.current());
+            let version_of = |id: &ObjectId| self.state.any_value(*id).map_or(0, active_version);
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
-                touched.iter().map(current).collect()
+                touched.iter().map(version_of).collect()
             } else {
                 named_versions
             };
             let attribution = match canary {
                 Some(change) => {
                     let detail = format!("canary {}", change.new);
-                    let known = attribution.unwrap_or_default();
+                    let existing = attribution.unwrap_or_default();
                     Some(Attribution {
                         detail,
-                        identity: author.unwrap_or(known.identity),
-                        ..known
+                        identity: author.unwrap_or(existing.identity),
+                        ..existing
                     })
                 }
                 None => attribution,
             };
-            done.audited.push(coffer_audit::Record {
+            effects.audited.push(coffer_audit::Record {
                 index,
                 request: request.map(|id| id.0),
                 outcome: Audit::code_of(&outcome),
@@ -372,11 +372,11 @@ impl View {
                 versions,
                 issued,
                 removed: events.iter().filter_map(RemovedObject::of).collect(),
-                ..coffer_audit::Record::new(at, actor, attribution)
+                ..coffer_audit::Record::new(timestamp, actor, attribution)
             });
         }
         // Watchers were notified of the removal earlier, and the names may be in use again.
-        done.events.extend(events.into_iter().filter(|_| !is_purge));
+        effects.events.extend(events.into_iter().filter(|_| !is_purge));
         outcome
     }
 
@@ -399,25 +399,25 @@ impl RaftStateMachine<Types> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut answers = Vec::new();
-        let mut done = ApplyEffects::default();
+        let mut responses = Vec::new();
+        let mut effects = ApplyEffects::default();
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Some(entry.log_id.index());
             let compares_states = matches!(&entry.payload, EntryPayload::Normal(proposal)
                 if proposal.0.action.compares_states());
-            let outcome = self.apply_any(entry, &mut done).await?;
+            let outcome = self.apply_any(entry, &mut effects).await?;
             if compares_states {
                 self.digests.begin(self.published.borrow().clone());
             }
-            answers.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
+            responses.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
         }
-        self.context.audit.record_applied(done.audited);
+        self.context.audit.record_applied(effects.audited);
         if let Some(last) = last {
-            self.events.push(last, done.events);
+            self.events.push(last, effects.events);
         }
-        for (responder, answer) in answers {
-            responder.send(answer);
+        for (responder, response) in responses {
+            responder.send(response);
         }
         Ok(())
     }
@@ -435,25 +435,25 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
-        let SnapshotFile { folder, name: came_as, draft: _draft, read } = snapshot;
+        let SnapshotFile { folder: dir, name: received_name, draft: _draft, read: decoded } = snapshot;
         let ring = self.context.keys.ring();
         let cluster = self.context.cluster;
-        let again = || read_view(&came_as, folder.as_ref(), &ring, cluster);
-        let view = read.map_or_else(again, |view| Ok(*view)).map_err(io::Error::other)?;
+        let reread = || read_view(&received_name, dir.as_ref(), &ring, cluster);
+        let view = decoded.map_or_else(reread, |view| Ok(*view)).map_err(io::Error::other)?;
         if view.meta() != *meta {
             return Err(io::Error::other("the snapshot does not match its metadata"));
         }
         let name = snapshot_name(&view);
         // Make the file durable under its final name before anything relies on it.
-        folder::replace(self.context.folder.as_ref(), &name, &folder.read(&came_as)?)?;
-        let folder = Arc::clone(&self.context.folder);
+        folder::replace(self.context.folder.as_ref(), &name, &dir.read(&received_name)?)?;
+        let dir = Arc::clone(&self.context.folder);
         *self.newest.lock() =
-            Some((meta.clone(), SnapshotFile { folder, name, draft: None, read: None }));
+            Some((meta.clone(), SnapshotFile { folder: dir, name, draft: None, read: None }));
         let index = view.state.index();
-        let at = view.state.clock();
+        let timestamp = view.state.clock();
         view.report_time(&self.stamps);
         self.published.send_replace(view);
-        self.events.restart(index, at);
+        self.events.restart(index, timestamp);
         Ok(())
     }
 
@@ -477,9 +477,9 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let view = self.view.clone();
         let context = Arc::clone(&self.context);
         let name = simulation::blocking(move || write_view(&view, &context)).await??;
-        let folder = Arc::clone(&self.context.folder);
+        let dir = Arc::clone(&self.context.folder);
         let meta = self.view.meta();
-        let snapshot = SnapshotFile { folder, name, draft: None, read: None };
+        let snapshot = SnapshotFile { folder: dir, name, draft: None, read: None };
         *self.newest.lock() = Some((meta.clone(), snapshot.clone()));
         Ok(Snapshot { meta, snapshot })
     }
@@ -512,12 +512,12 @@ pub(super) fn write_view(view: &View, context: &SnapshotContext) -> io::Result<S
 /// Writes a view to a snapshot file, and returns the file name.
 pub(super) fn write_snapshot(
     view: &View,
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Folder>,
     key: DataKey<'_>,
     cluster: ClusterId,
 ) -> io::Result<String> {
     let name = snapshot_name(view);
-    let mut writer = SnapshotWriter::create(folder, &name, key, cluster, entropy::random())?;
+    let mut writer = SnapshotWriter::create(dir, &name, key, cluster, entropy::random())?;
     push_records(view, |record| writer.push(record))?;
     writer.finish()?;
     Ok(name)
@@ -526,7 +526,7 @@ pub(super) fn write_snapshot(
 /// Passes each of the view's records to a callback, in the order in which they are restored.
 pub(super) fn push_records(
     view: &View,
-    mut take: impl FnMut(&[u8]) -> io::Result<()>,
+    mut emit: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
     let start = stored::SnapshotStart {
         last: view.applied.as_ref().map(stored_id),
@@ -541,56 +541,56 @@ pub(super) fn push_records(
         encoded.clear();
         let record = stored::SnapshotRecord { record: Some(record) };
         record.encode(&mut encoded).expect("encoding into a Vec cannot fail");
-        take(&encoded)
+        emit(&encoded)
     };
     push(Record::Start(start))?;
-    let mut records = 0;
-    let all = codec::records_of(&view.state);
+    let mut count = 0;
+    let records = codec::records_of(&view.state);
     #[cfg(debug_assertions)]
-    let all: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotOmitsNewest) {
-        Box::new(without_newest(all.collect()).into_iter())
+    let records: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotOmitsNewest) {
+        Box::new(without_newest(records.collect()).into_iter())
     } else {
-        Box::new(all)
+        Box::new(records)
     };
-    for record in all {
+    for record in records {
         push(record)?;
-        records += 1;
+        count += 1;
     }
-    push(Record::End(stored::SnapshotEnd { records }))
+    push(Record::End(stored::SnapshotEnd { records: count }))
 }
 
 /// Drops the newest value, to implement the planted bug `SnapshotOmitsNewest`.
 #[cfg(debug_assertions)]
 fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
-    let changed = |record: &Record| match record {
+    let version_index = |record: &Record| match record {
         Record::Value(value) => value.meta.as_ref().map(|meta| meta.version_index),
         _ => None,
     };
-    let newest = records.iter().filter_map(changed).max();
-    records.retain(|record| newest.is_none() || changed(record) != newest);
+    let newest = records.iter().filter_map(version_index).max();
+    records.retain(|record| newest.is_none() || version_index(record) != newest);
     records
 }
 
 /// Reads a snapshot. Fails if it is incomplete or any record is invalid.
 pub(crate) fn read_view(
     name: &str,
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     ring: &Keyring,
     cluster: ClusterId,
 ) -> Result<View, RestoreError> {
-    let bytes = FileReader::new(folder, name);
-    let mut reading = ViewRestorer::default();
-    let mut broken = None;
-    let read = read_records(name, bytes, ring, cluster, |record| {
-        reading.take(record).map_err(|source| broken = Some(source)).ok()
+    let reader = FileReader::new(dir, name);
+    let mut restorer = ViewRestorer::default();
+    let mut decode_error = None;
+    let result = read_records(name, reader, ring, cluster, |record| {
+        restorer.take(record).map_err(|source| decode_error = Some(source)).ok()
     });
-    if let Some(source) = broken {
+    if let Some(source) = decode_error {
         return Err(RestoreError::Record { name: name.to_owned(), source });
     }
-    read?;
+    result?;
     let incomplete =
         |(found, expected)| RestoreError::Incomplete { name: name.to_owned(), found, expected };
-    reading.finish().map_err(incomplete)
+    restorer.finish().map_err(incomplete)
 }
 
 /// A view that is being restored from snapshot records.
@@ -627,9 +627,9 @@ impl ViewRestorer {
                 self.applied = start.last.map(|id| log_id(position_of(id)));
                 self.term_starts =
                     start.term_starts.iter().map(|id| log_id(position_of(*id))).collect();
-                let at = start.membership_at.map(|id| log_id(position_of(id)));
+                let membership_id = start.membership_at.map(|id| log_id(position_of(id)));
                 let membership = codec::membership_from(start.membership.clone())?;
-                self.membership = StoredMembership::new(at, membership);
+                self.membership = StoredMembership::new(membership_id, membership);
                 codec::restore(Record::Start(start), &mut self.state)
             }
             Record::End(end) => {

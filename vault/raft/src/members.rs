@@ -111,7 +111,7 @@ impl RaftStatus {
     /// Returns whether this manager is the only voter, in which case no other log can be newer.
     pub fn is_only_voter(&self, raft_id: u64) -> bool {
         let mut voters = self.members.iter().filter(|member| member.is_voter);
-        voters.next().is_some_and(|one| one.raft_id == raft_id) && voters.next().is_none()
+        voters.next().is_some_and(|member| member.raft_id == raft_id) && voters.next().is_none()
     }
 
     /// Returns whether this manager is a voter in the newest membership.
@@ -130,11 +130,11 @@ impl RaftStatus {
 pub(super) async fn wait_for_membership_metrics(
     raft: &Raft<Types, Machine>,
 ) -> Result<(), Fatal<Types>> {
-    let known = raft
+    let member_count = raft
         .with_raft_state(|state| state.membership_state.effective().membership().nodes().count())
         .await?;
     let mut metrics = raft.server_metrics();
-    while metrics.borrow_watched().membership_config.membership().nodes().count() < known {
+    while metrics.borrow_watched().membership_config.membership().nodes().count() < member_count {
         if metrics.changed().await.is_err() {
             break;
         }
@@ -154,8 +154,8 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>, st
     publish(metrics.borrow_watched().clone());
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
-            let now = metrics.borrow_watched().clone();
-            publish(now);
+            let latest = metrics.borrow_watched().clone();
+            publish(latest);
         }
     });
 }
@@ -163,22 +163,22 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>, st
 /// Sends a round of heartbeats, and returns the members that respond, including the leader.
 pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
     let start = tokio::time::Instant::now();
-    let own = *raft.node_id();
-    let answered_within = |millis: u64| -> BTreeSet<u64> {
+    let local_id = *raft.node_id();
+    let responded_within = |millis: u64| -> BTreeSet<u64> {
         let members = raft_status(raft).members.into_iter();
         let members =
-            members.filter(|one| one.silent_millis.is_some_and(|silent| silent <= millis));
-        members.map(|one| one.raft_id).chain([own]).collect()
+            members.filter(|member| member.silent_millis.is_some_and(|silence| silence <= millis));
+        members.map(|member| member.raft_id).chain([local_id]).collect()
     };
-    let expected = answered_within(RESPONSIVE_MS);
+    let expected = responded_within(RESPONSIVE_MS);
     // If Raft has stopped, there will simply be no responses.
     raft.trigger().heartbeat().await.ok();
     loop {
         sleep(CHECK_EVERY).await;
         let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let answered = answered_within(elapsed);
-        if answered.is_superset(&expected) || elapsed >= RESPONSIVE_MS {
-            return answered;
+        let responders = responded_within(elapsed);
+        if responders.is_superset(&expected) || elapsed >= RESPONSIVE_MS {
+            return responders;
         }
     }
 }
@@ -202,11 +202,11 @@ pub(super) fn wait_until_voter(
     progress: LastEventTime,
     idle_limit: Duration,
 ) -> impl Future<Output = bool> + use<> {
-    let own = *raft.node_id();
+    let local_id = *raft.node_id();
     let mut metrics = raft.server_metrics();
     let is_voter = move |metrics: &ServerMetrics| {
         let sets = metrics.committed_membership_config.membership().get_joint_config();
-        matches!(sets.as_slice(), [voters] if voters.contains(&own))
+        matches!(sets.as_slice(), [voters] if voters.contains(&local_id))
     };
     async move {
         matches!(progress.idle_timeout(idle_limit, metrics.wait_until(is_voter)).await, Ok(Ok(_)))
@@ -217,9 +217,9 @@ pub(super) fn wait_until_voter(
 pub(super) fn has_lost_quorum(raft: &Raft<Types, Machine>) -> bool {
     let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
     // Only a leader receives acknowledgments, so this is always false on a follower.
-    let is_old =
+    let is_stale =
         acked.is_some_and(|acked| acked.elapsed() >= Duration::from_millis(LEADER_SILENT_MS));
-    is_old && !is_only_voter(raft, &raft.server_metrics().borrow_watched().membership_config)
+    is_stale && !is_only_voter(raft, &raft.server_metrics().borrow_watched().membership_config)
 }
 
 /// Returns whether this manager is the only voter. In that case Raft sends no requests and does not
@@ -235,7 +235,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let before = membership.get_joint_config().first().cloned().unwrap_or_default();
     let next = membership.get_joint_config().last().cloned().unwrap_or_default();
-    let beat = metrics.heartbeat.clone().unwrap_or_default();
+    let heartbeats = metrics.heartbeat.clone().unwrap_or_default();
     let matched = metrics.replication.clone().unwrap_or_default();
     let members = membership.nodes().map(|(id, member)| MemberStatus {
         raft_id: *id,
@@ -247,11 +247,11 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         is_gaining_vote: voters.contains(id) && !before.contains(id),
         matched: matched.get(id).copied().flatten().map(|id| id.index()),
         stuck_millis: None,
-        silent_millis: beat
+        silent_millis: heartbeats
             .get(id)
             .copied()
             .flatten()
-            .map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+            .map(|acked_at| u64::try_from(acked_at.elapsed().as_millis()).unwrap_or(u64::MAX)),
     });
     RaftStatus {
         term: metrics.current_term,
@@ -260,8 +260,8 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         last_index: metrics.last_log_index.unwrap_or(0),
         applied_index: metrics.last_applied.map_or(0, |id| id.index()),
         snapshot_index: metrics.snapshot.map_or(0, |id| id.index()),
-        millis_since_quorum: metrics.last_quorum_acked.map(|at| {
-            let millis = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        millis_since_quorum: metrics.last_quorum_acked.map(|acked_at| {
+            let millis = u64::try_from(acked_at.elapsed().as_millis()).unwrap_or(u64::MAX);
             if is_only_voter(raft, &metrics.membership_config) { 0 } else { millis }
         }),
         is_changing: membership.get_joint_config().len() > 1,
@@ -287,19 +287,19 @@ pub(super) async fn change(
     if let MemberChange::SetVoters(voters) = &change
         && let Some(joint) = joint_membership(current.membership(), voters)?
     {
-        let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id }];
-        let written = raft.append_membership(joint, Payload::Blank, unchanged).await;
-        last_membership_log_id = Some(written.map_err(change_error)?.log_id);
+        let preconditions = [Precondition::LastMembershipLogId { last_membership_log_id }];
+        let result = raft.append_membership(joint, Payload::Blank, preconditions).await;
+        last_membership_log_id = Some(result.map_err(change_error)?.log_id);
     }
     let change = match change {
         MemberChange::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
-        MemberChange::SetMember(one) => {
-            ChangeMembers::SetNodes(BTreeMap::from([(one.raft_id, Member::from(one))]))
+        MemberChange::SetMember(member) => {
+            ChangeMembers::SetNodes(BTreeMap::from([(member.raft_id, Member::from(member))]))
         }
         MemberChange::RemoveLearner(raft_id) => ChangeMembers::RemoveNodes([raft_id].into()),
     };
-    let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id }];
-    raft.change_membership_if(change, false, unchanged).await.map(drop).map_err(change_error)
+    let preconditions = [Precondition::LastMembershipLogId { last_membership_log_id }];
+    raft.change_membership_if(change, false, preconditions).await.map(drop).map_err(change_error)
 }
 
 /// Returns the joint membership that leads to `voters`, or `None` if a change is in progress.
@@ -311,9 +311,9 @@ fn joint_membership(
     voters: &BTreeSet<u64>,
 ) -> Result<Option<Membership>, MemberChangeError> {
     let [before] = current.get_joint_config().as_slice() else { return Ok(None) };
-    let members: BTreeMap<_, _> = current.nodes().map(|(id, one)| (*id, one.clone())).collect();
+    let members: BTreeMap<_, _> = current.nodes().map(|(id, member)| (*id, member.clone())).collect();
     let joint = Membership::new(vec![before.clone(), voters.clone()], members);
-    joint.map(Some).map_err(|unknown| MemberChangeError::Failed(unknown.to_string()))
+    joint.map(Some).map_err(|error| MemberChangeError::Failed(error.to_string()))
 }
 
 fn change_error(error: RaftError<Types, ClientWriteError<Types>>) -> MemberChangeError {

@@ -54,23 +54,23 @@ impl Reads {
     /// Returns the position that a view must reach to include everything acknowledged before this
     /// call.
     pub(super) async fn read_target(&self) -> ReadTarget {
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         if self.0.send(sender).await.is_err() {
             return ReadTarget::Stopped;
         }
-        answer.await.unwrap_or(ReadTarget::Stopped)
+        receiver.await.unwrap_or(ReadTarget::Stopped)
     }
 }
 
 /// Serves readers with one request at a time. Readers that arrive during a request wait for the
 /// next one.
-async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut askers: mpsc::Receiver<ReadWaiter>) {
+async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut readers: mpsc::Receiver<ReadWaiter>) {
     let mut waiting = Vec::new();
-    while askers.recv_many(&mut waiting, WAITING_MAX).await > 0 {
+    while readers.recv_many(&mut waiting, WAITING_MAX).await > 0 {
         let read_target = find_read_target(&raft, &peers).await;
-        for asker in waiting.drain(..) {
+        for reader in waiting.drain(..) {
             // The reader may have been canceled.
-            asker.send(read_target).ok();
+            reader.send(read_target).ok();
         }
     }
 }

@@ -64,18 +64,18 @@ impl Store {
         let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
-        let mut next = machine.applied_index().map_or(0, |index| index.saturating_add(1));
-        let mut done = ApplyEffects::default();
+        let mut next_index = machine.applied_index().map_or(0, |index| index.saturating_add(1));
+        let mut effects = ApplyEffects::default();
         loop {
-            let entries = log.limited_get_log_entries(next, u64::MAX).await;
+            let entries = log.limited_get_log_entries(next_index, u64::MAX).await;
             let entries = entries.map_err(StartError::Salvage)?;
             let Some(last) = entries.last() else { break };
-            next = last.log_id.index().saturating_add(1);
+            next_index = last.log_id.index().saturating_add(1);
             for entry in entries {
-                machine.apply_one(entry, &mut done);
+                machine.apply_one(entry, &mut effects);
             }
         }
-        audit.record_applied(done.audited());
+        audit.record_applied(effects.audited());
         let vote = log.read_vote().await.map_err(StartError::Salvage)?;
         let view = machine.views().borrow().clone();
         let term = view.applied.map_or(0, |id| id.committed_leader_id().term);
@@ -120,24 +120,24 @@ impl SalvagedState {
     /// Writes the state to another store, as a cluster whose only manager has the given peer key.
     pub async fn write(
         mut self,
-        to: Store,
+        target: Store,
         id: NodeId,
         raft_id: u64,
         key: KeyPin,
     ) -> Result<(), StartError> {
-        let unlisted = || io::Error::other("this manager's log does not list it as a manager");
-        let own = self.fence_others(id, raft_id, key);
-        let membership = sole_voter(own.ok_or_else(|| StartError::Salvage(unlisted()))?);
+        let unlisted_error = || io::Error::other("this manager's log does not list it as a manager");
+        let manager = self.fence_others(id, raft_id, key);
+        let membership = sole_voter(manager.ok_or_else(|| StartError::Salvage(unlisted_error()))?);
         // Reusing the last log ID for the new membership is safe, because the other managers will
         // never be contacted again and so will never see it.
-        let last = self
+        let last_id = self
             .view
             .applied
             .unwrap_or_else(|| LogId::new(LeaderId { term: 0, node_id: raft_id }, 0));
-        self.view.applied = Some(last);
-        self.view.membership = StoredMembership::new(Some(last), membership);
+        self.view.applied = Some(last_id);
+        self.view.membership = StoredMembership::new(Some(last_id), membership);
         let Store { cluster, keys, log_key, log_location, log_options, snapshot_folder, audit } =
-            to;
+            target;
         let context = SnapshotContext { folder: snapshot_folder, keys, audit, cluster };
         let view = self.view;
         let written = tokio::task::spawn_blocking(move || write_view(&view, &context)).await;

@@ -45,28 +45,28 @@ pub(super) struct OpenedLog {
 /// Opens the log and checks that every entry after the snapshot can be decoded, so that a bad entry
 /// is reported up front rather than partway through replay.
 pub(super) fn open_log(
-    place: log::LogLocation,
+    location: log::LogLocation,
     key: LogKey,
     options: log::Options,
     hooks: WriterHooks,
     applied: Option<u64>,
 ) -> Result<OpenedLog, StartError> {
-    let mut unapplied = 0;
-    let mut unreadable = None;
-    let mut visit = |at: log::Position, bytes: &[u8]| {
-        if applied.is_none_or(|applied| at.index > applied) {
-            unapplied += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            unreadable = unreadable.take().or_else(|| entry_from(at, bytes).err());
+    let mut unapplied_bytes = 0;
+    let mut decode_error = None;
+    let mut visit = |position: log::Position, bytes: &[u8]| {
+        if applied.is_none_or(|applied| position.index > applied) {
+            unapplied_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            decode_error = decode_error.take().or_else(|| entry_from(position, bytes).err());
         }
     };
-    let opened = log::open_with(place, key, options, hooks, &mut visit);
+    let opened = log::open_with(location, key, options, hooks, &mut visit);
     let (mut recovered, writer) = opened?;
-    if let Some(unreadable) = unreadable {
-        return Err(unreadable.into());
+    if let Some(decode_error) = decode_error {
+        return Err(decode_error.into());
     }
     let torn = recovered.torn.take();
     let keys = LogKeys { reader: writer.reader(), renewal: writer.renewal() };
     let log = LogStore::new(recovered, writer)?;
     let segment_bytes = options.segment_bytes;
-    Ok(OpenedLog { log, keys, unapplied, torn, segment_bytes })
+    Ok(OpenedLog { log, keys, unapplied: unapplied_bytes, torn, segment_bytes })
 }

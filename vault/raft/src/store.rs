@@ -106,8 +106,8 @@ impl LogStore {
         if planted::on(Bug::VoteLostAtRestart) {
             cache.vote = None;
         }
-        for (at, bytes) in recovered.entries {
-            let entry = entry_from(at, &bytes)?;
+        for (position, bytes) in recovered.entries {
+            let entry = entry_from(position, &bytes)?;
             cache.push(Cached { entry, bytes: bytes.len(), append: 0 });
         }
         let reader = writer.reader();
@@ -159,8 +159,8 @@ impl LogStore {
             };
             cache.committed_unwritten = false;
             let records = vec![Record::Committed(position(&committed))];
-            let done = Box::new(move |_| drop(sender));
-            self.0.writer.submit(Submission { records, done: Some(done) });
+            let on_flush = Box::new(move |_| drop(sender));
+            self.0.writer.submit(Submission { records, done: Some(on_flush) });
         }
         // Do not wait for a stalled disk.
         tokio::time::timeout(COMMITTED_FLUSH_WAIT, flushed).await.ok();
@@ -195,14 +195,14 @@ impl LogStore {
             return Ok(cached);
         }
         let reader = self.0.reader.clone();
-        let wanted = from_disk.clone();
-        let read = move || {
-            let read = reader.read(wanted, bytes_max)?;
-            let entry =
-                |(at, bytes): (_, Vec<u8>)| entry_from(at, &bytes).map_err(io::Error::other);
-            read.into_iter().map(entry).collect::<io::Result<Vec<_>>>()
+        let disk_range = from_disk.clone();
+        let read_entries = move || {
+            let records = reader.read(disk_range, bytes_max)?;
+            let decode =
+                |(position, bytes): (_, Vec<u8>)| entry_from(position, &bytes).map_err(io::Error::other);
+            records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()
         };
-        let mut entries = simulation::blocking(read).await??;
+        let mut entries = simulation::blocking(read_entries).await??;
         // Append the cached entries only if the read is unlimited and the disk read was complete.
         // Otherwise, the caller requests the rest later.
         if bytes_max == usize::MAX && as_u64(entries.len()) == from_disk.end - from_disk.start {
@@ -261,12 +261,12 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (sender, flushed) = tokio::sync::oneshot::channel();
-        let done = move |result| {
+        let on_flush = move |result| {
             // The receiver is gone only if the process is exiting.
             sender.send(result).ok();
         };
         let records = vec![Record::Vote(vote_to(vote))];
-        self.0.writer.submit(Submission { records, done: Some(Box::new(done)) });
+        self.0.writer.submit(Submission { records, done: Some(Box::new(on_flush)) });
         #[cfg(debug_assertions)]
         if planted::on(Bug::VoteSentBeforePersisted) {
             self.0.cache.lock().vote = Some(*vote);
@@ -313,13 +313,13 @@ impl RaftLogStorage<Types> for LogStore {
         cache.trim(self.0.flushed.load(Ordering::Relaxed));
         drop(cache);
         let flushed = Arc::clone(&self.0.flushed);
-        let done = Box::new(move |result: io::Result<()>| {
+        let on_flush = Box::new(move |result: io::Result<()>| {
             if result.is_ok() {
                 flushed.fetch_max(append, Ordering::Relaxed);
             }
             callback.io_completed(result);
         });
-        self.0.writer.submit(Submission { records, done: Some(done) });
+        self.0.writer.submit(Submission { records, done: Some(on_flush) });
         Ok(())
     }
 
@@ -385,23 +385,23 @@ impl Cache {
         if range.is_empty() {
             return (0..0, Vec::new());
         }
-        let cached = self.entries.front().map_or(u64::MAX, |oldest| oldest.entry.log_id.index());
-        let from_disk = range.start..range.end.min(cached);
-        let skip = usize::try_from(range.start.saturating_sub(cached)).unwrap_or(usize::MAX);
+        let first_cached = self.entries.front().map_or(u64::MAX, |oldest| oldest.entry.log_id.index());
+        let from_disk = range.start..range.end.min(first_cached);
+        let skip = usize::try_from(range.start.saturating_sub(first_cached)).unwrap_or(usize::MAX);
         let mut bytes = 0_usize;
-        let wanted = self.entries.iter().skip(skip).take_while(|cached| {
-            let fits = bytes == 0 || bytes.saturating_add(cached.bytes) <= bytes_max;
+        let in_range = self.entries.iter().skip(skip).take_while(|cached| {
+            let is_within_limit = bytes == 0 || bytes.saturating_add(cached.bytes) <= bytes_max;
             bytes = bytes.saturating_add(cached.bytes).max(1);
-            fits && range.contains(&cached.entry.log_id.index())
+            is_within_limit && range.contains(&cached.entry.log_id.index())
         });
-        (from_disk, wanted.map(|cached| cached.entry.clone()).collect())
+        (from_disk, in_range.map(|cached| cached.entry.clone()).collect())
     }
 }
 
 /// Decodes an entry read from disk.
-pub(super) fn entry_from(at: log::Position, bytes: &[u8]) -> Result<Entry, EntryError> {
-    let payload = decode_payload(bytes).map_err(|source| EntryError { index: at.index, source })?;
-    Ok(Entry::new(log_id(at), payload))
+pub(super) fn entry_from(position: log::Position, bytes: &[u8]) -> Result<Entry, EntryError> {
+    let payload = decode_payload(bytes).map_err(|source| EntryError { index: position.index, source })?;
+    Ok(Entry::new(log_id(position), payload))
 }
 
 fn vote_to(vote: &Vote) -> log::Vote {

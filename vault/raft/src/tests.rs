@@ -50,16 +50,16 @@ struct EmptyStoreBuilder;
 
 impl StoreBuilder<Types, LogStore, Machine, TestFolder> for EmptyStoreBuilder {
     async fn build(&self) -> Result<(TestFolder, LogStore, Machine), StorageError<Types>> {
-        let folder = coffer_testkit::folder();
-        let (log, machine) = stores(&folder).map_err(|error| {
+        let dir = coffer_testkit::folder();
+        let (log, machine) = stores(&dir).map_err(|error| {
             StorageError::from_io_error(ErrorSubject::Store, ErrorVerb::Read, error)
         })?;
-        Ok((folder, log, machine))
+        Ok((dir, log, machine))
     }
 }
 
-fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
-    let home: Arc<dyn Folder> = Arc::new(RealFolder::open(folder.path())?);
+fn stores(dir: &TestFolder) -> io::Result<(LogStore, Machine)> {
+    let home: Arc<dyn Folder> = Arc::new(RealFolder::open(dir.path())?);
     let key = LogKey {
         context: b"suite".to_vec(),
         disk_key: Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?),
@@ -68,8 +68,8 @@ fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
         log::Options { segment_bytes: 256 << 10, batch_bytes: 64 << 10, keep_bytes: 4 << 10 };
     let fault = Box::new(|fault: log::Fault| panic!("{fault}"));
     let mark = log::MarkFile { folder: Arc::clone(&home), name: "mark".into() };
-    let place = log::LogLocation { folder: home.folder("log")?, mark };
-    let opened = log::open(place, key, options, Box::new(entropy::random), fault);
+    let location = log::LogLocation { folder: home.folder("log")?, mark };
+    let opened = log::open(location, key, options, Box::new(entropy::random), fault);
     let (recovered, writer) = opened.map_err(io::Error::other)?;
     let ring = Keyring::first(|key| key.fill(1)).map_err(io::Error::other)?;
     let disk_key = Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?);
@@ -103,8 +103,8 @@ fn entry(index: u64, action: Action) -> Entry {
 #[test]
 fn term_bounds_include_the_last_entry_of_each_leader() {
     let id = |term, index| log_id(Position { term, node: 1, index });
-    let folder = coffer_testkit::folder();
-    let (_log, machine) = stores(&folder).unwrap();
+    let dir = coffer_testkit::folder();
+    let (_log, machine) = stores(&dir).unwrap();
     for log_id in [id(1, 1), id(1, 2), id(1, 3), id(4, 4), id(4, 5), id(4, 6)] {
         let entry = Entry { log_id, payload: Payload::Blank };
         machine.apply_one(entry, &mut ApplyEffects::default());
@@ -116,8 +116,8 @@ fn term_bounds_include_the_last_entry_of_each_leader() {
 
 #[tokio::test]
 async fn reused_log_id_is_recognized_by_its_timestamp() {
-    let folder = coffer_testkit::folder();
-    let (mut log, _machine) = stores(&folder).unwrap();
+    let dir = coffer_testkit::folder();
+    let (mut log, _machine) = stores(&dir).unwrap();
     let stored = entry(0, Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
     let id = stored.log_id;
     log.blocking_append([stored]).await.unwrap();
@@ -131,16 +131,16 @@ async fn reused_log_id_is_recognized_by_its_timestamp() {
 
 #[test]
 fn watchers_wake_only_for_workload_changes() {
-    let folder = coffer_testkit::folder();
-    let (_log, machine) = stores(&folder).unwrap();
+    let dir = coffer_testkit::folder();
+    let (_log, machine) = stores(&dir).unwrap();
     let mut views = machine.views();
-    let mut done = ApplyEffects::default();
+    let mut effects = ApplyEffects::default();
     machine.apply_one(
         entry(1, Action::Cluster(ClusterAction::Create(Box::new(create_cluster())))),
-        &mut done,
+        &mut effects,
     );
     assert!(views.has_changed().unwrap());
-    let held = views.borrow_and_update().clone();
+    let old_view = views.borrow_and_update().clone();
     let secret = NewObject {
         id: ObjectId::from_entropy([1; 17]),
         name: SecretName::parse("a").unwrap(),
@@ -154,35 +154,35 @@ fn watchers_wake_only_for_workload_changes() {
     };
     machine.apply_one(
         entry(2, Action::Secret(SecretAction::Create(Class::Secret, vec![secret]))),
-        &mut done,
+        &mut effects,
     );
     assert!(!views.has_changed().unwrap(), "a new secret does not affect running tasks");
     assert_eq!(views.borrow().state.secrets().len(), 1);
-    assert_eq!(held.state.secrets().len(), 0, "an existing view does not change");
+    assert_eq!(old_view.state.secrets().len(), 0, "an existing view does not change");
 }
 
 #[test]
 fn received_snapshot_is_installed_from_temporary_file() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let one = coffer_testkit::folder();
-        let other = coffer_testkit::folder();
-        let (_log, mut machine) = stores(&one).unwrap();
-        let create = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
-        machine.apply_one(entry(1, create), &mut ApplyEffects::default());
+        let first_dir = coffer_testkit::folder();
+        let second_dir = coffer_testkit::folder();
+        let (_log, mut machine) = stores(&first_dir).unwrap();
+        let create_action = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
+        machine.apply_one(entry(1, create_action), &mut ApplyEffects::default());
         let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
-        let folder = Arc::clone(&built.snapshot.folder);
-        folder.rename(&built.snapshot.name, "incoming.new").unwrap();
+        let snapshot_dir = Arc::clone(&built.snapshot.folder);
+        snapshot_dir.rename(&built.snapshot.name, "incoming.new").unwrap();
         let incoming =
-            SnapshotFile { folder, name: "incoming.new".into(), draft: None, read: None };
-        let (_log, mut second) = stores(&other).unwrap();
+            SnapshotFile { folder: snapshot_dir, name: "incoming.new".into(), draft: None, read: None };
+        let (_log, mut second) = stores(&second_dir).unwrap();
         second.install_snapshot(&built.meta, incoming).await.unwrap();
         assert_eq!(second.applied_index(), Some(1));
         let current = second.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(current.meta, built.meta);
-        let SnapshotFile { folder, name, .. } = current.snapshot;
+        let SnapshotFile { folder: snapshot_dir, name, .. } = current.snapshot;
         assert_eq!(
-            folder.names().unwrap(),
+            snapshot_dir.names().unwrap(),
             [name],
             "the snapshot has its final name and directory"
         );
@@ -195,12 +195,12 @@ fn member(n: u8) -> ListedManager {
     ListedManager { id, raft_id: n.into(), addr, keys: vec![KeyPin([n; 32])] }
 }
 
-async fn consensus(folder: &TestFolder) -> Consensus {
-    consensus_of(folder, 1).await
+async fn consensus(dir: &TestFolder) -> Consensus {
+    consensus_of(dir, 1).await
 }
 
-async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
-    let home: Arc<dyn Folder> = Arc::new(RealFolder::open(folder.path()).unwrap());
+async fn consensus_of(dir: &TestFolder, raft_id: u64) -> Consensus {
+    let home: Arc<dyn Folder> = Arc::new(RealFolder::open(dir.path()).unwrap());
     let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
     let ring = Keyring::first(|key| key.fill(1)).unwrap();
     let started = Consensus::start(ConsensusOptions {
@@ -232,8 +232,8 @@ async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
 fn concurrent_proposals_succeed_until_raft_stops() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let folder = coffer_testkit::folder();
-        let consensus = Arc::new(consensus(&folder).await);
+        let dir = coffer_testkit::folder();
+        let consensus = Arc::new(consensus(&dir).await);
         consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         let propose = |_| {
@@ -241,10 +241,10 @@ fn concurrent_proposals_succeed_until_raft_stops() {
             let use_epoch = command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
             tokio::spawn(async move { consensus.propose(use_epoch).await.unwrap().0 })
         };
-        let asked: Vec<_> = (0..300).map(propose).collect();
+        let proposals: Vec<_> = (0..300).map(propose).collect();
         let mut indexes = Vec::new();
-        for asked in asked {
-            indexes.push(asked.await.unwrap());
+        for proposal in proposals {
+            indexes.push(proposal.await.unwrap());
         }
         indexes.sort_unstable();
         indexes.dedup();
@@ -254,9 +254,9 @@ fn concurrent_proposals_succeed_until_raft_stops() {
             matches!(consensus.no_response_error(), ProposeError::Busy),
             "a single manager reports Busy, not NoLeader"
         );
-        let late =
+        let after_stop =
             consensus.propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())))).await;
-        assert!(matches!(late, Err(ProposeError::Stopped)), "{late:?}");
+        assert!(matches!(after_stop, Err(ProposeError::Stopped)), "{after_stop:?}");
     });
 }
 
@@ -267,12 +267,12 @@ fn snapshot_request_during_a_running_snapshot_is_honored() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
-        let folder = coffer_testkit::folder();
-        let consensus = consensus(&folder).await;
+        let dir = coffer_testkit::folder();
+        let consensus = consensus(&dir).await;
         consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         let (release, gate) = std::sync::mpsc::channel::<()>();
-        let busy = tokio::task::spawn_blocking(move || gate.recv());
+        let blocker = tokio::task::spawn_blocking(move || gate.recv());
         let mut older = pin!(consensus.snapshot_now());
         timeout(Duration::ZERO, &mut older).await.unwrap_err();
         // By the time a proposal completes, Raft has seen the snapshot request.
@@ -283,7 +283,7 @@ fn snapshot_request_during_a_running_snapshot_is_honored() {
         timeout(Duration::ZERO, &mut newer).await.unwrap_err();
         propose().await.unwrap();
         release.send(()).unwrap();
-        busy.await.unwrap().unwrap();
+        blocker.await.unwrap().unwrap();
         let time_limit = Duration::from_secs(30);
         timeout(time_limit, older).await.unwrap().unwrap();
         timeout(time_limit, newer).await.expect("the second snapshot is written").unwrap();
@@ -296,8 +296,8 @@ fn snapshot_request_during_a_running_snapshot_is_honored() {
 fn single_voter_never_loses_quorum() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let folder = coffer_testkit::folder();
-        let consensus = consensus(&folder).await;
+        let dir = coffer_testkit::folder();
+        let consensus = consensus(&dir).await;
         consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         for has_learner in [false, true] {
@@ -307,8 +307,8 @@ fn single_voter_never_loses_quorum() {
                 consensus.change_members(index, MemberChange::SetMember(member(2))).await.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(LEADER_SILENT_MS + 100)).await;
-            let standing = consensus.raft_status();
-            assert!(!standing.has_lost_quorum() && standing.leader.is_some(), "{standing:?}");
+            let status = consensus.raft_status();
+            assert!(!status.has_lost_quorum() && status.leader.is_some(), "{status:?}");
             let proposed = consensus
                 .propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))))
                 .await;
@@ -320,13 +320,13 @@ fn single_voter_never_loses_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_manager_with_partial_log_starts_no_election() {
-    let folder = coffer_testkit::folder();
-    let founder = consensus(&folder).await;
+    let dir = coffer_testkit::folder();
+    let founder = consensus(&dir).await;
     founder.bootstrap(member(1)).await.unwrap();
     founder.lead().await.unwrap();
     founder.stop().await;
     drop(founder);
-    let learner = consensus_of(&folder, 2).await;
+    let learner = consensus_of(&dir, 2).await;
     learner.lead_if_alone().await.unwrap();
     assert!(!learner.raft_status().is_leader);
     learner.stop().await;
@@ -334,8 +334,8 @@ async fn new_manager_with_partial_log_starts_no_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_fails_after_raft_stops() {
-    let folder = coffer_testkit::folder();
-    let consensus = consensus(&folder).await;
+    let dir = coffer_testkit::folder();
+    let consensus = consensus(&dir).await;
     consensus.pause().await.unwrap();
     consensus.stop().await;
     let paused = consensus.pause().await;
@@ -346,13 +346,13 @@ async fn retry_fails_after_raft_stops() {
 fn restored_state_starts_with_one_new_manager() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let folder = coffer_testkit::folder();
-        let other = coffer_testkit::folder();
-        let before = consensus(&folder).await;
+        let dir = coffer_testkit::folder();
+        let restore_dir = coffer_testkit::folder();
+        let before = consensus(&dir).await;
         before.bootstrap(member(1)).await.unwrap();
         before.lead().await.unwrap();
-        let create = command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
-        before.propose(create).await.unwrap();
+        let create_action = command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
+        before.propose(create_action).await.unwrap();
         let view = before.read().await.unwrap();
         let term = before.raft_status().term;
         before.stop().await;
@@ -361,11 +361,11 @@ fn restored_state_starts_with_one_new_manager() {
         let mut reader = ViewReader::default();
         view.push_records(|record| reader.take(record).map_err(io::Error::other)).unwrap();
         let adopted = adopt(reader.finish().unwrap(), ListedManager { raft_id, ..member(2) });
-        let home = RealFolder::open(other.path()).unwrap();
+        let home = RealFolder::open(restore_dir.path()).unwrap();
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let cluster = ClusterId::from_entropy([1; 17]);
         adopted.write_snapshot(home.folder("snapshots").unwrap(), ring.newest(), cluster).unwrap();
-        let after = consensus_of(&other, raft_id).await;
+        let after = consensus_of(&restore_dir, raft_id).await;
         after.lead().await.unwrap();
         let members = after.raft_status().members;
         assert_eq!(members.len(), 1);

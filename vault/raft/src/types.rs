@@ -17,14 +17,14 @@ use coffer_storage::log::Position;
 pub(crate) struct Proposal(pub Arc<Command>);
 
 impl fmt::Debug for Proposal {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("command")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("command")
     }
 }
 
 impl fmt::Display for Proposal {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("command")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("command")
     }
 }
 
@@ -49,9 +49,9 @@ impl From<ListedManager> for Member {
 }
 
 /// Returns a membership with one voter.
-pub(super) fn sole_voter(own: ListedManager) -> Membership {
-    let voters = vec![[own.raft_id].into()];
-    let members = std::collections::BTreeMap::from([(own.raft_id, Member::from(own))]);
+pub(super) fn sole_voter(manager: ListedManager) -> Membership {
+    let voters = vec![[manager.raft_id].into()];
+    let members = std::collections::BTreeMap::from([(manager.raft_id, Member::from(manager))]);
     Membership::new(voters, members).expect("the only voter is a member")
 }
 
@@ -65,8 +65,8 @@ pub(super) fn member_list(stored: &StoredMembership) -> MemberList {
 }
 
 impl fmt::Display for Member {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} at {}", self.node_id, self.addr)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.node_id, self.addr)
     }
 }
 

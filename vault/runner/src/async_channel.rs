@@ -23,9 +23,9 @@ impl AsyncChannel {
     }
 
     pub(super) async fn send(&self, bytes: &[u8]) -> Result<(), Errno> {
-        let none: &[BorrowedFd<'_>] = &[];
+        let no_descriptors: &[BorrowedFd<'_>] = &[];
         let sent = self.0.async_io(Interest::WRITABLE, || {
-            channel::send(&self.0, bytes, none, Wait::No).map_err(io::Error::from)
+            channel::send(&self.0, bytes, no_descriptors, Wait::No).map_err(io::Error::from)
         });
         sent.await.map_err(IntoErrno::into_errno)
     }

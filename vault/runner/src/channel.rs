@@ -75,8 +75,8 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
         }
     };
     let mut descriptors = Vec::new();
-    for part in control.drain() {
-        if let RecvAncillaryMessage::ScmRights(rights) = part {
+    for message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(rights) = message {
             descriptors.extend(rights);
         }
     }
@@ -93,41 +93,41 @@ mod tests {
 
     #[test]
     fn message_boundaries_and_eof_are_preserved() {
-        let (near, far) = pair().unwrap();
+        let (sender, receiver) = pair().unwrap();
         let descriptor = rustix::fs::memfd_create("t", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        send(&near, b"one", &[descriptor.as_fd(), near.as_fd()], Wait::No).unwrap();
-        send(&near, b"two", &[], Wait::No).unwrap();
-        drop(near);
-        let first = receive(&far, Wait::No).unwrap().unwrap();
+        send(&sender, b"one", &[descriptor.as_fd(), sender.as_fd()], Wait::No).unwrap();
+        send(&sender, b"two", &[], Wait::No).unwrap();
+        drop(sender);
+        let first = receive(&receiver, Wait::No).unwrap().unwrap();
         assert_eq!((first.bytes.as_slice(), first.descriptors.len()), (b"one".as_slice(), 2));
         drop(first);
-        assert_eq!(receive(&far, Wait::No).unwrap().unwrap().bytes, b"two");
-        assert!(receive(&far, Wait::No).unwrap().is_none());
+        assert_eq!(receive(&receiver, Wait::No).unwrap().unwrap().bytes, b"two");
+        assert!(receive(&receiver, Wait::No).unwrap().is_none());
     }
 
     #[test]
     fn last_message_arrives_even_if_peer_left_requests_unread() {
-        let (near, far) = pair().unwrap();
-        send(&far, b"never read", &[], Wait::No).unwrap();
-        send(&near, b"last", &[], Wait::No).unwrap();
-        drop(near);
-        assert_eq!(receive(&far, Wait::No).unwrap().unwrap().bytes, b"last");
-        assert!(receive(&far, Wait::No).unwrap().is_none());
+        let (sender, receiver) = pair().unwrap();
+        send(&receiver, b"never read", &[], Wait::No).unwrap();
+        send(&sender, b"last", &[], Wait::No).unwrap();
+        drop(sender);
+        assert_eq!(receive(&receiver, Wait::No).unwrap().unwrap().bytes, b"last");
+        assert!(receive(&receiver, Wait::No).unwrap().is_none());
     }
 
     #[test]
     fn oversized_messages_are_rejected_on_both_sides() {
-        let (near, far) = pair().unwrap();
-        let long = vec![1; MESSAGE_BYTES_MAX + 1];
-        assert_eq!(send(&near, &long, &[], Wait::No), Err(Errno::MSGSIZE));
-        assert_eq!(send(&near, &[], &[], Wait::No), Err(Errno::MSGSIZE));
-        rustix::net::send(&near, &long, SendFlags::empty()).unwrap();
-        assert_eq!(receive(&far, Wait::No).map(|_| ()), Err(Errno::MSGSIZE));
+        let (sender, receiver) = pair().unwrap();
+        let oversized = vec![1; MESSAGE_BYTES_MAX + 1];
+        assert_eq!(send(&sender, &oversized, &[], Wait::No), Err(Errno::MSGSIZE));
+        assert_eq!(send(&sender, &[], &[], Wait::No), Err(Errno::MSGSIZE));
+        rustix::net::send(&sender, &oversized, SendFlags::empty()).unwrap();
+        assert_eq!(receive(&receiver, Wait::No).map(|_| ()), Err(Errno::MSGSIZE));
     }
 
     #[test]
     fn empty_socket_is_distinct_from_eof() {
-        let (_near, far) = pair().unwrap();
-        assert_eq!(receive(&far, Wait::No).map(|_| ()), Err(Errno::AGAIN));
+        let (_near, receiver) = pair().unwrap();
+        assert_eq!(receive(&receiver, Wait::No).map(|_| ()), Err(Errno::AGAIN));
     }
 }

@@ -61,21 +61,21 @@ impl Confiner {
         // the same cgroup.
         let digest =
             ring::digest::digest(&ring::digest::SHA256, run_dir.as_os_str().as_encoded_bytes());
-        let number = digest.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes);
-        let name = format!("coffer-tasks-{number:08x}");
+        let hash = digest.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes);
+        let name = format!("coffer-tasks-{hash:08x}");
         let hierarchies = hierarchy::find(&name);
         let machine = rustix::system::sysinfo();
         let memory = machine.totalram.saturating_mul(machine.mem_unit.into());
         let pids = ["pid_max", "threads-max"]
             .map(|file| hierarchy::number(&Path::new("/proc/sys/kernel").join(file)));
-        let bound = |controller, most: u64| {
-            hierarchies.iter().filter_map(|one| one.bound(controller)).fold(most, u64::min)
+        let lowest_limit = |controller, max: u64| {
+            hierarchies.iter().filter_map(|hierarchy| hierarchy.bound(controller)).fold(max, u64::min)
         };
         let confiner = Self {
             has_seccomp: seccomp::is_available(),
             memory_bytes: memory_bytes
-                .unwrap_or_else(|| memory_for_tasks(bound(Controller::Memory, memory))),
-            pids: bound(Controller::Pids, pids.into_iter().flatten().fold(PIDS_MAX, u64::min)) / 4
+                .unwrap_or_else(|| memory_for_tasks(lowest_limit(Controller::Memory, memory))),
+            pids: lowest_limit(Controller::Pids, pids.into_iter().flatten().fold(PIDS_MAX, u64::min)) / 4
                 * 3,
             hierarchies,
             name,
@@ -99,7 +99,7 @@ impl Confiner {
     }
 
     fn has(&self, controller: Controller) -> bool {
-        self.hierarchies.iter().any(|one| one.controllers.contains(&controller))
+        self.hierarchies.iter().any(|hierarchy| hierarchy.controllers.contains(&controller))
     }
 
     fn log_capabilities(&self) {
@@ -108,7 +108,7 @@ impl Confiner {
                 "tasks have no seccomp filter: it is not supported on this kernel or architecture"
             );
         }
-        let missing = Controller::ALL.into_iter().filter(|one| !self.has(*one));
+        let missing = Controller::ALL.into_iter().filter(|controller| !self.has(*controller));
         let missing: Vec<_> = missing.map(Controller::word).collect();
         if !missing.is_empty() {
             tracing::warn!(
@@ -117,7 +117,7 @@ impl Confiner {
                 missing.join(", ")
             );
         }
-        if !self.hierarchies.iter().any(|one| one.closes_ports) {
+        if !self.hierarchies.iter().any(|hierarchy| hierarchy.closes_ports) {
             tracing::warn!(
                 "tasks can reach the node port: blocking it requires root, cgroup v2 and BPF"
             );
@@ -130,7 +130,7 @@ impl Confiner {
     /// Returns the cgroup mount points. A task running as the daemon's user could use them to raise
     /// its own limits.
     pub fn mounts(&self) -> Vec<PathBuf> {
-        self.hierarchies.iter().map(|one| one.mount.clone()).collect()
+        self.hierarchies.iter().map(|hierarchy| hierarchy.mount.clone()).collect()
     }
 
     /// Returns the daemon's ports other than the node port.
@@ -156,19 +156,19 @@ impl Confiner {
         }
         // Add one for our init process in the task's PID namespace.
         let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids }.saturating_add(1);
-        let own = Limits { pids: pids.min(PIDS_MAX), ..limits };
-        let all = Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
-        let group = |hierarchy: &Hierarchy| Group {
+        let task_limits = Limits { pids: pids.min(PIDS_MAX), ..limits };
+        let shared_limits = Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
+        let to_group = |hierarchy: &Hierarchy| Group {
             path: hierarchy.base.join(&self.name).join(task),
             is_v2: hierarchy.is_v2,
-            of_all: hierarchy.delegation().into_iter().chain(settings(hierarchy, all)).collect(),
-            of_task: settings(hierarchy, own),
+            of_all: hierarchy.delegation().into_iter().chain(settings(hierarchy, shared_limits)).collect(),
+            of_task: settings(hierarchy, task_limits),
             closed_ports: hierarchy.closable(ports),
             reserved_ports: hierarchy.closable(&self.reserved_ports),
         };
         Ok(Confinement {
             has_seccomp: self.has_seccomp,
-            groups: self.hierarchies.iter().map(group).collect(),
+            groups: self.hierarchies.iter().map(to_group).collect(),
         })
     }
 }
@@ -184,7 +184,7 @@ fn memory_for_tasks(total: u64) -> u64 {
 fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
     let Limits { nano_cpus, memory_bytes, pids } = limits;
     let quota = (nano_cpus / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_PERIOD_US / 100);
-    let of = |controller: &Controller| match (controller, hierarchy.is_v2) {
+    let settings_for = |controller: &Controller| match (controller, hierarchy.is_v2) {
         (Controller::Memory, _) if memory_bytes == 0 => vec![],
         (Controller::Memory, true) => {
             vec![Setting::new("memory.max", memory_bytes), Setting::new("memory.swap.max", 0)]
@@ -204,7 +204,7 @@ fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
         }
         (Controller::Cpu, false) => vec![Setting::new("cpu.cfs_quota_us", quota)],
     };
-    hierarchy.controllers.iter().flat_map(of).collect()
+    hierarchy.controllers.iter().flat_map(settings_for).collect()
 }
 
 #[cfg(test)]
@@ -227,19 +227,19 @@ mod tests {
     }
 
     fn text(settings: &[Setting]) -> String {
-        let each = settings.iter().map(|Setting { file, value }| format!("{file}={value}"));
-        each.collect::<Vec<_>>().join(", ")
+        let pairs = settings.iter().map(|Setting { file, value }| format!("{file}={value}"));
+        pairs.collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn limits_map_to_cgroup_v1_and_v2_files() {
-        let some = Limits { nano_cpus: 500_000_000, memory_bytes: 64, pids: 5 };
+        let custom = Limits { nano_cpus: 500_000_000, memory_bytes: 64, pids: 5 };
         for (is_v2, limits, expected) in [
             (true, Limits::default(), "pids.max=4097"),
-            (true, some, "memory.max=64, memory.swap.max=0, pids.max=6, cpu.max=50000 100000"),
+            (true, custom, "memory.max=64, memory.swap.max=0, pids.max=6, cpu.max=50000 100000"),
             (
                 false,
-                some,
+                custom,
                 "memory.limit_in_bytes=64, memory.swappiness=0, memory.kmem.tcp.limit_in_bytes=64, pids.max=6, cpu.cfs_quota_us=50000",
             ),
             (
@@ -248,14 +248,14 @@ mod tests {
                 "pids.max=4194304, cpu.cfs_quota_us=1000",
             ),
         ] {
-            let held = confiner(is_v2, &Controller::ALL).confine("t", limits, &[7]).unwrap();
-            assert_eq!(text(&held.groups[0].of_task), expected);
-            assert_eq!(held.groups[0].path, Path::new("/c/unit/all/t"));
-            assert_eq!(held.groups[0].closed_ports.len(), usize::from(is_v2));
+            let confinement = confiner(is_v2, &Controller::ALL).confine("t", limits, &[7]).unwrap();
+            assert_eq!(text(&confinement.groups[0].of_task), expected);
+            assert_eq!(confinement.groups[0].path, Path::new("/c/unit/all/t"));
+            assert_eq!(confinement.groups[0].closed_ports.len(), usize::from(is_v2));
         }
-        let held = confiner(true, &Controller::ALL).confine("t", some, &[]).unwrap();
+        let confinement = confiner(true, &Controller::ALL).confine("t", custom, &[]).unwrap();
         assert_eq!(
-            text(&held.groups[0].of_all),
+            text(&confinement.groups[0].of_all),
             "cgroup.subtree_control=+memory +pids +cpu, memory.max=900, memory.swap.max=0, pids.max=75"
         );
     }

@@ -307,24 +307,24 @@ mod tests {
     // Covers case 52 in docs/attacks.md.
     #[test]
     fn corrupted_messages_never_panic() {
-        let encoded = reports().map(|r| r.encode());
-        let places = encoded.iter().flat_map(|bytes| (0..bytes.len()).map(move |at| (bytes, at)));
-        for (bytes, at) in places {
-            let mut changed = bytes.clone();
-            changed[at] ^= 0xff;
-            if let Ok(report) = Report::decode(&changed) {
-                assert_eq!(Report::decode(&report.encode()), Ok(report), "{at}");
+        let encoded = reports().map(|report| report.encode());
+        let positions = encoded.iter().flat_map(|bytes| (0..bytes.len()).map(move |index| (bytes, index)));
+        for (bytes, index) in positions {
+            let mut corrupted = bytes.clone();
+            corrupted[index] ^= 0xff;
+            if let Ok(report) = Report::decode(&corrupted) {
+                assert_eq!(Report::decode(&report.encode()), Ok(report), "{index}");
             }
         }
     }
 
     #[test]
     fn unknown_messages_are_tolerated_but_unknown_steps_fail() {
-        let later = [0xc2, 0x3e, 0];
-        assert_eq!(Request::decode(&later), Ok(Request::Unknown));
-        assert_eq!(Report::decode(&later), Ok(Report::Unknown));
-        let failed = wire::LaunchFailure { step: 200, errno: 1, subject: String::new() };
-        let report = wire::LaunchReport { report: Some(WireReport::Failed(failed)) };
+        let unknown = [0xc2, 0x3e, 0];
+        assert_eq!(Request::decode(&unknown), Ok(Request::Unknown));
+        assert_eq!(Report::decode(&unknown), Ok(Report::Unknown));
+        let failure = wire::LaunchFailure { step: 200, errno: 1, subject: String::new() };
+        let report = wire::LaunchReport { report: Some(WireReport::Failed(failure)) };
         assert_eq!(Report::decode(&message::encode(&report)), Err(DecodeError));
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn start(
     mounts: TaskMounts,
 ) -> Result<Helper, Errno> {
     let description = description_memfd(description)?;
-    let (socket, theirs) = channel::pair()?;
+    let (socket, helper_socket) = channel::pair()?;
     let begin = Request::Begin.encode();
     // Send before spawning the helper. The socket buffers the message until the helper reads it.
     let TaskMounts { secrets, configs } = &mounts;
@@ -57,26 +57,26 @@ pub(super) fn start(
     descriptors.extend(configs.iter().map(AsFd::as_fd));
     channel::send(&socket, &begin, &descriptors, Wait::No)?;
     drop((description, mounts));
-    let again = socket.try_clone().map_err(IntoErrno::into_errno)?;
+    let socket_copy = socket.try_clone().map_err(IntoErrno::into_errno)?;
     let socket = AsyncChannel::of(socket)?;
-    let mut child = spawn(role, theirs).map_err(IntoErrno::into_errno)?;
+    let mut child = spawn(role, helper_socket).map_err(IntoErrno::into_errno)?;
     let stdout = child.stdout.take().expect("stdout was configured as a pipe");
     let stderr = child.stderr.take().expect("stderr was configured as a pipe");
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
     let (to_caller, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
-    let (probes, probed) = watch::channel(Outcomes::default());
-    let reports_to = (to_caller, probes);
-    let exit = drive(Driver { socket, child: Some(child), requests, reports: reports_to });
-    Ok(Helper { requests: to_driver, reports, exit, probed, stdout, stderr, socket: again })
+    let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
+    let senders = (to_caller, outcome_sender);
+    let exit = drive(Driver { socket, child: Some(child), requests, reports: senders });
+    Ok(Helper { requests: to_driver, reports, exit, probed: outcomes, stdout, stderr, socket: socket_copy })
 }
 
 fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
-    let (exit, exit_seen) = watch::channel(None);
+    let (sender, receiver) = watch::channel(None);
     tokio::spawn(async move {
         let end = driver.run().await;
-        exit.send_replace(Some(end));
+        sender.send_replace(Some(end));
     });
-    exit_seen
+    receiver
 }
 
 /// The channels to and from a helper.
@@ -91,10 +91,10 @@ pub(super) struct HelperChannels {
 pub(super) fn adopt(socket: OwnedFd) -> Result<HelperChannels, Errno> {
     let socket = AsyncChannel::of(socket)?;
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
-    let (probes, probed) = watch::channel(Outcomes::default());
-    let reports = (mpsc::channel(1).0, probes);
+    let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
+    let reports = (mpsc::channel(1).0, outcome_sender);
     let exit = drive(Driver { socket, child: None, requests, reports });
-    Ok(HelperChannels { requests: to_driver, exit, probed })
+    Ok(HelperChannels { requests: to_driver, exit, probed: outcomes })
 }
 
 /// Writes the task description to a memfd, which avoids the datagram size limit.
@@ -147,7 +147,7 @@ impl Driver {
 
     /// Relays messages until the task exits, the helper is lost, or the task is abandoned.
     async fn relay(&mut self) -> Result<TaskEnd, String> {
-        let lost = |errno: Errno| format!("cannot read from the helper process: {errno}");
+        let read_error = |errno: Errno| format!("cannot read from the helper process: {errno}");
         loop {
             tokio::select! {
                 request = self.requests.recv() => match request {
@@ -156,7 +156,7 @@ impl Driver {
                     // and that report is read next.
                     Some(request) => drop(self.socket.send(&request.encode()).await),
                 },
-                message = self.socket.receive() => match message.map_err(lost)? {
+                message = self.socket.receive() => match message.map_err(read_error)? {
                     None => return Err("helper process exited before its task".to_owned()),
                     Some(message) => if let Some(end) = self.take(&message)? {
                         return Ok(end);
@@ -201,10 +201,10 @@ async fn reap(child: Option<Child>, socket: &AsyncChannel) {
     // Shut down our end of the socket, which the helper treats as the daemon exiting. Then wait for
     // the helper's end to close, which happens only when the helper dies.
     socket.hang_up();
-    let silence = async { while let Ok(Some(_)) = socket.receive().await {} };
-    let is_late = tokio::time::timeout(REAP_MAX, silence).await.is_err();
+    let drain = async { while let Ok(Some(_)) = socket.receive().await {} };
+    let timed_out = tokio::time::timeout(REAP_MAX, drain).await.is_err();
     let Some(mut child) = child else { return };
-    if is_late {
+    if timed_out {
         tracing::warn!(pid = child.id(), "killing a task's helper process because it did not exit");
         child.kill().ok();
     }

@@ -143,8 +143,8 @@ const STEPS: [(LaunchStep, &str); 24] = [
 
 impl LaunchStep {
     pub(super) fn number(self) -> u8 {
-        let at = STEPS.iter().position(|(step, _)| *step == self);
-        at.and_then(|at| u8::try_from(at).ok()).expect("every step is in the table")
+        let index = STEPS.iter().position(|(step, _)| *step == self);
+        index.and_then(|index| u8::try_from(index).ok()).expect("every step is in the table")
     }
 
     pub(super) fn from_number(number: u8) -> Option<Self> {
@@ -209,9 +209,9 @@ mod tests {
 
     #[test]
     fn every_step_has_its_own_number() {
-        for (at, (step, words)) in STEPS.into_iter().enumerate() {
-            assert_eq!(usize::from(step.number()), at, "{words}");
-            assert_eq!(LaunchStep::from_number(step.number()), Some(step), "{words}");
+        for (index, (step, description)) in STEPS.into_iter().enumerate() {
+            assert_eq!(usize::from(step.number()), index, "{description}");
+            assert_eq!(LaunchStep::from_number(step.number()), Some(step), "{description}");
         }
         assert_eq!(LaunchStep::from_number(24), None);
     }

@@ -36,9 +36,9 @@ pub fn decode<M: Message + Bounded + Default>(bytes: &[u8]) -> Result<M, DecodeE
 #[cfg(debug_assertions)]
 fn later_field() -> &'static [u8] {
     static FIELD: std::sync::OnceLock<&[u8]> = std::sync::OnceLock::new();
-    let is_later = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();
+    let is_planted = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();
     // Field number 1,000, with the value 1.
-    FIELD.get_or_init(|| if is_later() { &[0xc0, 0x3e, 1] } else { &[] })
+    FIELD.get_or_init(|| if is_planted() { &[0xc0, 0x3e, 1] } else { &[] })
 }
 
 #[cfg(test)]
@@ -51,8 +51,8 @@ mod tests {
     #[test]
     fn unknown_fields_are_ignored() {
         let message = wire::LaunchRequest { request: Some(Request::Probe(3)) };
-        let longer = [encode(&message), vec![0xc0, 0x3e, 1]].concat();
-        assert_eq!(decode(&longer), Ok(message));
+        let extended = [encode(&message), vec![0xc0, 0x3e, 1]].concat();
+        assert_eq!(decode(&extended), Ok(message));
         // The request type itself may be unknown.
         assert_eq!(decode(&[0xc0, 0x3e, 1]), Ok(wire::LaunchRequest { request: None }));
         assert_eq!(decode::<wire::LaunchRequest>(&[0xc0]), Err(DecodeError));

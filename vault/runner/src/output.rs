@@ -123,18 +123,18 @@ impl OutputRing {
     /// Appends to the incomplete line, emitting a partial line whenever it reaches the limit.
     fn extend(&mut self, stream: Stream, at_nanos: u64, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let room = self.limits.line_bytes_max - self.pending(stream).bytes.len();
-            if room == 0 {
+            let capacity = self.limits.line_bytes_max - self.pending(stream).bytes.len();
+            if capacity == 0 {
                 self.complete(stream, at_nanos, true);
                 continue;
             }
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let (chunk, rest) = bytes.split_at(capacity.min(bytes.len()));
             let pending = self.pending(stream);
             if pending.bytes.is_empty() {
                 pending.at_nanos = at_nanos;
             }
-            pending.bytes.extend_from_slice(now);
-            bytes = later;
+            pending.bytes.extend_from_slice(chunk);
+            bytes = rest;
         }
     }
 

@@ -129,13 +129,13 @@ pub(super) fn program() -> Vec<sock_filter> {
     program.extend(on(libc::SYS_clone3, &[refuse(libc::ENOSYS)]));
     program.extend(REFUSED.iter().flat_map(|call| on(*call, &[refuse(libc::EPERM)])));
 
-    let first = || vec![load(FIRST_ARGUMENT)];
+    let load_first = || vec![load(FIRST_ARGUMENT)];
     let namespaces = when(libc::BPF_JSET, NEW_NAMESPACES, &[refuse(libc::EPERM)]);
-    program.extend(on(libc::SYS_clone, &[first(), namespaces, vec![allow()]].concat()));
+    program.extend(on(libc::SYS_clone, &[load_first(), namespaces, vec![allow()]].concat()));
 
-    let known = PERSONALITIES.into_iter().flat_map(|one| on(one, &[allow()])).collect();
+    let personalities = PERSONALITIES.into_iter().flat_map(|personality| on(personality, &[allow()])).collect();
     program
-        .extend(on(libc::SYS_personality, &[first(), known, vec![refuse(libc::EPERM)]].concat()));
+        .extend(on(libc::SYS_personality, &[load_first(), personalities, vec![refuse(libc::EPERM)]].concat()));
 
     let mut socket = vec![load(THIRD_ARGUMENT)];
     socket.extend(when(libc::BPF_JGT, PROTOCOL_MAX, &[refuse(libc::EPROTONOSUPPORT)]));
@@ -167,19 +167,19 @@ fn refuse(errno: c_int) -> sock_filter {
     instruction(libc::BPF_RET, libc::SECCOMP_RET_ERRNO | errno.cast_unsigned())
 }
 
-/// Runs `then` if the loaded value equals `value`.
-fn on(value: impl Into<i64>, then: &[sock_filter]) -> Vec<sock_filter> {
-    when(libc::BPF_JEQ, value, then)
+/// Runs `body` if the loaded value equals `value`.
+fn on(value: impl Into<i64>, body: &[sock_filter]) -> Vec<sock_filter> {
+    when(libc::BPF_JEQ, value, body)
 }
 
-/// Runs `then` if the comparison of the loaded value with `value` is true.
-fn when(comparison: u32, value: impl Into<i64>, then: &[sock_filter]) -> Vec<sock_filter> {
-    let jf = then.len().try_into().expect("rules fit in an 8-bit jump");
-    [&[sock_filter { jf, ..instruction(libc::BPF_JMP | comparison, value) }], then].concat()
+/// Runs `body` if the comparison of the loaded value with `value` is true.
+fn when(comparison: u32, value: impl Into<i64>, body: &[sock_filter]) -> Vec<sock_filter> {
+    let jf = body.len().try_into().expect("rules fit in an 8-bit jump");
+    [&[sock_filter { jf, ..instruction(libc::BPF_JMP | comparison, value) }], body].concat()
 }
 
-/// Runs `then` if the comparison of the loaded value with `value` is false.
-fn unless(comparison: u32, value: impl Into<i64>, then: &[sock_filter]) -> Vec<sock_filter> {
-    let jt = then.len().try_into().expect("rules fit in an 8-bit jump");
-    [&[sock_filter { jt, ..instruction(libc::BPF_JMP | comparison, value) }], then].concat()
+/// Runs `body` if the comparison of the loaded value with `value` is false.
+fn unless(comparison: u32, value: impl Into<i64>, body: &[sock_filter]) -> Vec<sock_filter> {
+    let jt = body.len().try_into().expect("rules fit in an 8-bit jump");
+    [&[sock_filter { jt, ..instruction(libc::BPF_JMP | comparison, value) }], body].concat()
 }

@@ -91,15 +91,15 @@ impl CheckedSpec {
         if spec.command.first().is_none_or(String::is_empty) {
             return Err(SpecError::NoCommand);
         }
-        let words = spec.command.iter().chain(&spec.test);
-        if let Some(at) = words.into_iter().position(|argument| argument.contains('\0')) {
-            return Err(SpecError::NulInCommand(at));
+        let arguments = spec.command.iter().chain(&spec.test);
+        if let Some(index) = arguments.into_iter().position(|argument| argument.contains('\0')) {
+            return Err(SpecError::NulInCommand(index));
         }
-        if let Some(at) = spec.env.iter().position(|entry| variable(entry).is_none()) {
-            return Err(SpecError::BadEnvironment(at));
+        if let Some(index) = spec.env.iter().position(|entry| variable(entry).is_none()) {
+            return Err(SpecError::BadEnvironment(index));
         }
-        if let Some(at) = spec.variables.iter().position(|variable| !is_valid_variable(variable)) {
-            return Err(SpecError::BadVariable(at));
+        if let Some(index) = spec.variables.iter().position(|variable| !is_valid_variable(variable)) {
+            return Err(SpecError::BadVariable(index));
         }
         // Mounting over the root directory would not hide anything.
         let is_hideable = |path: &&PathBuf| is_plain(path) && path.file_name().is_some();
@@ -161,9 +161,9 @@ impl CheckedSpec {
     /// Reads the spec from the file passed to a helper, rewinding it in case it has already been
     /// read.
     pub(super) fn read(mut file: File) -> Option<Self> {
-        let bound = u64::try_from(SPEC_BYTES_MAX).ok()?.saturating_add(1);
+        let max_bytes = u64::try_from(SPEC_BYTES_MAX).ok()?.saturating_add(1);
         let mut bytes = Vec::new();
-        file.rewind().and_then(|()| file.take(bound).read_to_end(&mut bytes)).ok()?;
+        file.rewind().and_then(|()| file.take(max_bytes).read_to_end(&mut bytes)).ok()?;
         Self::decode(&bytes).ok()
     }
 
@@ -213,7 +213,7 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
         TaskUser::NamespacedRoot { base } => User::NamespacedRoot(base),
         TaskUser::Rootless => User::Rootless(wire::Empty {}),
     };
-    let path = |path: &PathBuf| path.as_os_str().as_bytes().to_vec();
+    let path_bytes = |path: &PathBuf| path.as_os_str().as_bytes().to_vec();
     let variable = |variable: &SecretVariable| {
         let SecretVariable { name, secret, file } = variable.clone();
         wire::SecretVariable { name, secret, file }
@@ -221,9 +221,9 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
     message::encode(&wire::LaunchSpec {
         command: spec.command.clone(),
         env: spec.env.clone(),
-        workdir: path(&spec.workdir),
+        workdir: path_bytes(&spec.workdir),
         user: Some(user),
-        hide: spec.hide.iter().map(path).collect(),
+        hide: spec.hide.iter().map(path_bytes).collect(),
         test: spec.test.clone(),
         hostname: spec.hostname.clone(),
         variables: spec.variables.iter().map(variable).collect(),
@@ -246,16 +246,16 @@ fn group_to(group: Group) -> wire::ControlGroup {
 
 fn group_from(message: wire::ControlGroup) -> Result<Group, DecodeError> {
     let setting = |wire::GroupSetting { file, value }| Setting { file, value };
-    let ports = |all: Vec<u32>| {
-        all.into_iter().map(u16::try_from).collect::<Result<_, _>>().map_err(|_| DecodeError)
+    let to_ports = |numbers: Vec<u32>| {
+        numbers.into_iter().map(u16::try_from).collect::<Result<_, _>>().map_err(|_| DecodeError)
     };
     Ok(Group {
         path: path(&message.path),
         is_v2: message.is_v2,
         of_all: message.of_all.into_iter().map(setting).collect(),
         of_task: message.of_task.into_iter().map(setting).collect(),
-        closed_ports: ports(message.closed_ports)?,
-        reserved_ports: ports(message.reserved_ports)?,
+        closed_ports: to_ports(message.closed_ports)?,
+        reserved_ports: to_ports(message.reserved_ports)?,
     })
 }
 

@@ -104,9 +104,9 @@ impl Supervisor {
     }
 
     async fn supervise(mut self) -> io::Result<ExitCode> {
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
         loop {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             match self.run().await {
                 Ok(status) => match self.final_exit_code(status) {
                     Some(code) => return Ok(code),
@@ -122,9 +122,9 @@ impl Supervisor {
                 // The executable may be in the middle of being replaced.
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
-            pause = if begun.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(pause) };
+            delay = if started_at.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(delay) };
             self.set_restart_deadline();
-            sleep(pause).await;
+            sleep(delay).await;
         }
     }
 
@@ -133,21 +133,21 @@ impl Supervisor {
     fn final_exit_code(&self, status: Option<WaitStatus>) -> Option<ExitCode> {
         let code =
             status.and_then(WaitStatus::exit_status).and_then(|code| u8::try_from(code).ok());
-        let is_over = self.is_stopping || code == Some(0) || !self.has_served;
-        is_over.then(|| code.map_or(ExitCode::FAILURE, ExitCode::from))
+        let is_final = self.is_stopping || code == Some(0) || !self.has_served;
+        is_final.then(|| code.map_or(ExitCode::FAILURE, ExitCode::from))
     }
 
     /// Sends the saved entries to a new daemon. Uses a separate thread, because the daemon may be
     /// slow to read them.
     fn hand_over(&self, socket: &OwnedFd) -> io::Result<()> {
         let socket = socket.try_clone()?;
-        let kept = self.kept.clone();
+        let entries = self.kept.clone();
         let send_entries = move || {
-            for (key, entry) in kept {
-                let word = SupervisorMessage::Keep { key, note: entry.note.clone() };
+            for (key, entry) in entries {
+                let message = SupervisorMessage::Keep { key, note: entry.note.clone() };
                 let files: Vec<_> = entry.files.iter().map(AsFd::as_fd).collect();
                 // Ignore errors. If the daemon has died, the main loop handles that.
-                send_message(socket.as_fd(), &word, &files, Wait::Yes).ok();
+                send_message(socket.as_fd(), &message, &files, Wait::Yes).ok();
             }
             send_message(socket.as_fd(), &SupervisorMessage::All, &[], Wait::Yes).ok();
         };
@@ -158,36 +158,36 @@ impl Supervisor {
     /// Runs one daemon and returns its exit status. Returns `None` if it is dead but has a thread
     /// blocked on the secrets file system, which the next daemon will serve.
     async fn run(&mut self) -> io::Result<Option<WaitStatus>> {
-        let (socket, theirs) = channel::pair()?;
+        let (socket, daemon_socket) = channel::pair()?;
         self.hand_over(&socket)?;
         let mut command = Command::new(&self.program);
-        command.args(&self.args).arg("--held").stdin(Stdio::from(theirs));
+        command.args(&self.args).arg("--held").stdin(Stdio::from(daemon_socket));
         let daemon = Pid::from_child(&command.spawn()?);
         drop(command);
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
         let mut is_open = true;
-        let mut look_at = Instant::now() + STUCK_CHECK_INTERVAL;
+        let mut next_check = Instant::now() + STUCK_CHECK_INTERVAL;
         let mut was_stuck = false;
-        let mut waits = false;
+        let mut needs_successor = false;
         loop {
             let status = reap(daemon);
-            if status.is_some() || waits {
+            if status.is_some() || needs_successor {
                 // Process the daemon's final messages.
                 std::iter::from_fn(|| receive_message(socket.as_fd(), Wait::No).ok()?)
                     .for_each(|received| self.take(received));
                 return Ok(status);
             }
-            let late = until(self.deadline);
+            let restart_timeout = until(self.deadline);
             // Skip hang detection while no daemon is serving, because the deadline covers that
             // case.
-            let silent = self.pulse.as_ref().filter(|_| self.deadline.is_none());
-            let hangs = until(silent.map(Pulse::silent_at));
+            let pulse = self.pulse.as_ref().filter(|_| self.deadline.is_none());
+            let hang_timeout = until(pulse.map(Pulse::silent_at));
             tokio::select! {
                 received = listen(&socket), if is_open => match received {
                     Ok(Some(received)) => self.take(received),
-                    Ok(None) => (is_open, look_at) = (false, Instant::now() + EXIT_GRACE),
+                    Ok(None) => (is_open, next_check) = (false, Instant::now() + EXIT_GRACE),
                     // A newer daemon may send messages that this supervisor does not know.
                     Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
                 },
@@ -200,7 +200,7 @@ impl Supervisor {
                     self.set_restart_deadline();
                     kill_process(daemon, Signal::KILL).ok();
                 }
-                () = sleep_until(look_at) => {
+                () = sleep_until(next_check) => {
                     let will_restart = self.has_served && !self.is_stopping;
                     // While its descriptors are open, the daemon may just be waiting for a slow
                     // disk, so check twice.
@@ -208,11 +208,11 @@ impl Supervisor {
                     if is_stuck && !will_restart {
                         self.free_readers();
                     }
-                    waits = is_stuck && will_restart;
-                    look_at = Instant::now() + if is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
+                    needs_successor = is_stuck && will_restart;
+                    next_check = Instant::now() + if is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
                 }
-                () = late => self.give_up(daemon),
-                () = hangs => if self.pulse.as_ref().is_some_and(Pulse::is_silent) {
+                () = restart_timeout => self.give_up(daemon),
+                () = hang_timeout => if self.pulse.as_ref().is_some_and(Pulse::is_silent) {
                     tracing::error!("the daemon is hung; restarting it while tasks keep running");
                     self.pulse.iter().for_each(Pulse::heard);
                     self.set_restart_deadline();
@@ -222,8 +222,8 @@ impl Supervisor {
         }
     }
 
-    fn take(&mut self, messages::ReceivedMessage { word, files }: messages::ReceivedMessage) {
-        match word {
+    fn take(&mut self, messages::ReceivedMessage { word: message, files }: messages::ReceivedMessage) {
+        match message {
             SupervisorMessage::Keep { key, note } => {
                 if key == FILES {
                     self.pulse = files.get(1).and_then(Pulse::start);
@@ -278,30 +278,30 @@ impl Supervisor {
     }
 }
 
-async fn until(moment: Option<Instant>) {
-    match moment {
-        Some(at) => sleep_until(at).await,
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
 
-fn next_pause(pause: Duration) -> Duration {
-    if pause.is_zero() { Duration::from_millis(100) } else { (pause * 2).min(RESTART_DELAY_MAX) }
+fn next_pause(delay: Duration) -> Duration {
+    if delay.is_zero() { Duration::from_millis(100) } else { (delay * 2).min(RESTART_DELAY_MAX) }
 }
 
 async fn listen(socket: &UnixStream) -> io::Result<Option<messages::ReceivedMessage>> {
-    let heard = || receive_message(socket.as_fd(), Wait::No).map_err(io::Error::from);
-    socket.async_io(Interest::READABLE, heard).await
+    let try_receive = || receive_message(socket.as_fd(), Wait::No).map_err(io::Error::from);
+    socket.async_io(Interest::READABLE, try_receive).await
 }
 
 /// Returns whether the daemon's main thread has exited while another is in uninterruptible sleep. A
 /// daemon that is merely slow to exit on a busy host does not match.
 fn is_stuck(daemon: Pid) -> bool {
     let daemon = daemon.as_raw_nonzero();
-    let state = |folder: &str| {
-        let stat = std::fs::read(format!("{folder}/stat")).unwrap_or_default();
+    let state = |dir: &str| {
+        let stat = std::fs::read(format!("{dir}/stat")).unwrap_or_default();
         // The state follows the process name, which may contain any character.
-        stat.iter().rposition(|byte| *byte == b')').and_then(|at| stat.get(at + 2).copied())
+        stat.iter().rposition(|byte| *byte == b')').and_then(|index| stat.get(index + 2).copied())
     };
     let threads = std::fs::read_dir(format!("/proc/{daemon}/task")).into_iter().flatten().flatten();
     state(&format!("/proc/{daemon}")) == Some(b'Z')
@@ -310,11 +310,11 @@ fn is_stuck(daemon: Pid) -> bool {
 
 /// Reaps exited children. Returns the daemon's status if it was among them.
 fn reap(daemon: Pid) -> Option<WaitStatus> {
-    let mut of_daemon = None;
+    let mut daemon_status = None;
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
         if pid == daemon {
-            of_daemon = Some(status);
+            daemon_status = Some(status);
         }
     }
-    of_daemon
+    daemon_status
 }

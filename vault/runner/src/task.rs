@@ -91,9 +91,9 @@ pub(super) async fn next_report(
     helper: &mut Helper,
     time_limit: Duration,
 ) -> Result<Report, LaunchError> {
-    let answered = tokio::time::timeout(time_limit, helper.reports.recv()).await;
-    let late = |_| LaunchError::TimedOut { secs: time_limit.as_secs() };
-    answered.map_err(late)?.ok_or(LaunchError::HelperLost)
+    let received = tokio::time::timeout(time_limit, helper.reports.recv()).await;
+    let timeout_error = |_| LaunchError::TimedOut { secs: time_limit.as_secs() };
+    received.map_err(timeout_error)?.ok_or(LaunchError::HelperLost)
 }
 
 pub(super) fn unexpected(report: Report) -> LaunchError {
@@ -169,8 +169,8 @@ impl RunningTask {
     /// Returns the descriptors that another process needs to adopt this task. Call it only once,
     /// before `take_output`.
     pub fn descriptors(&mut self) -> io::Result<TaskDescriptors> {
-        let gone = || io::Error::from(io::ErrorKind::NotFound);
-        let output = self.output.as_ref().ok_or_else(gone)?;
+        let not_found = || io::Error::from(io::ErrorKind::NotFound);
+        let output = self.output.as_ref().ok_or_else(not_found)?;
         let namespace = std::fs::File::open(format!("/proc/{}/ns/pid", self.init_pid))?;
         for pipe in [output.stdout.as_fd(), output.stderr.as_fd()] {
             // Enlarge the pipes if permitted, because they are not read while the daemon is down.
@@ -180,7 +180,7 @@ impl RunningTask {
             stdout: output.stdout.as_fd().try_clone_to_owned()?,
             stderr: output.stderr.as_fd().try_clone_to_owned()?,
             namespace: namespace.into(),
-            socket: self.socket.take().ok_or_else(gone)?,
+            socket: self.socket.take().ok_or_else(not_found)?,
         })
     }
 
@@ -205,8 +205,8 @@ impl RunningTask {
     /// Waits until the task and its helper processes have all exited. May be called repeatedly.
     pub async fn wait(&mut self) -> TaskExit {
         let exit = self.exit.wait_for(Option::is_some).await;
-        let known = exit.ok().and_then(|exit| exit.clone());
-        known.unwrap_or_else(|| TaskExit::Lost("daemon is shutting down".to_owned()))
+        let status = exit.ok().and_then(|exit| exit.clone());
+        status.unwrap_or_else(|| TaskExit::Lost("daemon is shutting down".to_owned()))
     }
 
     /// Returns an independent handle for stopping the task. It does not keep the task alive.
@@ -270,34 +270,34 @@ pub enum ProbeOutcome {
 
 impl Prober {
     /// Runs the health check until it exits or times out. Only one runs at a time.
-    pub async fn probe(&mut self, time: Duration) -> Result<ProbeOutcome, StopError> {
+    pub async fn probe(&mut self, time_limit: Duration) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
         self.send_request(Request::Probe { number: self.number }).await?;
-        self.outcome(time, Request::EndProbe, |latest| latest.check).await
+        self.outcome(time_limit, Request::EndProbe, |latest| latest.check).await
     }
 
     /// Notifies the program, and waits for the outcome. A health check may run at the same time.
     pub async fn notify(
         &mut self,
         notification: Notification,
-        time: Duration,
+        time_limit: Duration,
     ) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
         self.send_request(Request::Notify { number: self.number, notification }).await?;
-        self.outcome(time, Request::EndNotify, |latest| latest.notification).await
+        self.outcome(time_limit, Request::EndNotify, |latest| latest.notification).await
     }
 
     /// Waits for the outcome of the latest request, and sends `kill` if it times out.
     async fn outcome(
         &mut self,
-        time: Duration,
+        time_limit: Duration,
         kill: Request,
         select: fn(&Outcomes) -> Option<(u32, TaskEnd)>,
     ) -> Result<ProbeOutcome, StopError> {
         let number = self.number;
-        let is_it = |latest: &Outcomes| select(latest).is_some_and(|(of, _)| of == number);
-        if let Ok(ended) = tokio::time::timeout(time, self.probed.wait_for(is_it)).await {
-            let end = select(&*ended.map_err(|_| StopError::Ended)?).map(|(_, end)| end);
+        let is_current = |latest: &Outcomes| select(latest).is_some_and(|(reported, _)| reported == number);
+        if let Ok(outcomes) = tokio::time::timeout(time_limit, self.probed.wait_for(is_current)).await {
+            let end = select(&*outcomes.map_err(|_| StopError::Ended)?).map(|(_, end)| end);
             return Ok(match end.ok_or(StopError::Ended)? {
                 TaskEnd::Exited(code) => ProbeOutcome::Exited(code),
                 TaskEnd::Signalled(signal) => ProbeOutcome::Signalled(signal),
@@ -306,8 +306,8 @@ impl Prober {
         }
         self.send_request(kill).await?;
         // Wait for the process to exit before another can start.
-        let gone = tokio::time::timeout(REAP_MAX, self.probed.wait_for(is_it)).await;
-        gone.map_or(Ok(()), |ended| ended.map(drop).map_err(|_| StopError::Ended))?;
+        let reaped = tokio::time::timeout(REAP_MAX, self.probed.wait_for(is_current)).await;
+        reaped.map_or(Ok(()), |outcomes| outcomes.map(drop).map_err(|_| StopError::Ended))?;
         Ok(ProbeOutcome::Late)
     }
 

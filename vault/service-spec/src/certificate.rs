@@ -95,35 +95,35 @@ pub(crate) fn read(
     container.objects("Certificates")?.into_iter().map(from_json).collect()
 }
 
-fn from_json(given: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError> {
-    given.only(FIELDS)?;
-    let default = CertificateGrant::new(&given.text("Target")?);
-    let addresses = given.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
-    let mode = given.number("Mode")?.map(u32::try_from).transpose();
-    let profile = field(given, "Profile", |text| Some(text.to_ascii_lowercase()))?;
+fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError> {
+    json.only(FIELDS)?;
+    let default = CertificateGrant::new(&json.text("Target")?);
+    let addresses = json.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
+    let mode = json.number("Mode")?.map(u32::try_from).transpose();
+    let profile = field(json, "Profile", |text| Some(text.to_ascii_lowercase()))?;
     Ok(CertificateGrant {
         profile: profile.unwrap_or(default.profile),
         target: default.target,
-        dns: given.texts("DNS")?,
+        dns: json.texts("DNS")?,
         addresses: addresses.collect::<Result<_, _>>().map_err(bad)?,
-        usage: field(given, "Use", Usage::parse)?,
-        ttl_secs: given.number("TTLSeconds")?,
-        key_type: field(given, "Key", KeyType::parse)?.unwrap_or_default(),
-        per: field(given, "Per", Per::parse_word)?.unwrap_or_default(),
-        uid: field(given, "UID", |text| text.parse().ok())?,
-        gid: field(given, "GID", |text| text.parse().ok())?,
+        usage: field(json, "Use", Usage::parse)?,
+        ttl_secs: json.number("TTLSeconds")?,
+        key_type: field(json, "Key", KeyType::parse)?.unwrap_or_default(),
+        per: field(json, "Per", Per::parse_word)?.unwrap_or_default(),
+        uid: field(json, "UID", |text| text.parse().ok())?,
+        gid: field(json, "GID", |text| text.parse().ok())?,
         key_mode: mode.map_err(|_| bad("invalid file mode"))?.unwrap_or(default.key_mode),
-        signal: field(given, "Signal", |text| Signal::parse(text).ok())?,
-        exec: field(given, "Exec", |text| Some(text.to_owned()))?,
+        signal: field(json, "Signal", |text| Signal::parse(text).ok())?,
+        exec: field(json, "Exec", |text| Some(text.to_owned()))?,
     })
 }
 
 fn field<T>(
-    given: JsonObject<'_>,
+    json: JsonObject<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Option<T>,
 ) -> Result<Option<T>, RequestJsonError> {
-    crate::docker::parsed(given, name, |text| {
+    crate::docker::parsed(json, name, |text| {
         parse(text).ok_or_else(|| format!("invalid {name} in Certificates"))
     })
 }

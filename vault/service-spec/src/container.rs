@@ -62,7 +62,7 @@ pub(super) fn from_message(
     message: spec::ContainerOptions,
 ) -> Result<ContainerOptions, MessageError> {
     let networks = message.networks.into_iter();
-    let networks = networks.map(|one| Attachment::parse(one.network, one.aliases));
+    let networks = networks.map(|attachment| Attachment::parse(attachment.network, attachment.aliases));
     Ok(ContainerOptions {
         labels: Labels::parse(message.labels)?,
         mounts: message.mounts.into_iter().map(mount_from_message).collect::<Result<_, _>>()?,
@@ -231,7 +231,7 @@ pub(super) fn read(
     limits.only(&["NanoCPUs", "MemoryBytes", "Pids"])?;
     reserved.only(&["NanoCPUs", "MemoryBytes"])?;
     let amount =
-        |of: JsonObject<'_>, name: &str| Ok::<_, RequestJsonError>(of.number(name)?.unwrap_or(0));
+        |json: JsonObject<'_>, name: &str| Ok::<_, RequestJsonError>(json.number(name)?.unwrap_or(0));
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
     let ulimit = |ulimit: JsonObject<'_>| {
         let soft = ulimit.signed("Soft")?;
@@ -280,8 +280,8 @@ pub(super) fn read(
     })
 }
 
-fn labels(given: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonError> {
-    Labels::parse(given.labels(name)?).map_err(bad)
+fn labels(json: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonError> {
+    Labels::parse(json.labels(name)?).map_err(bad)
 }
 
 /// Parses a hosts file line: an address followed by names. A line without a name is kept, so that
@@ -319,21 +319,21 @@ fn read_networks(
     task: JsonObject<'_>,
     service: JsonObject<'_>,
 ) -> Result<(Network, Vec<Attachment>), RequestJsonError> {
-    let own = task.objects("Networks")?;
-    let given = if own.is_empty() { service.objects("Networks")? } else { own };
-    let mut named = Vec::new();
-    for network in &given {
+    let task_networks = task.objects("Networks")?;
+    let networks = if task_networks.is_empty() { service.objects("Networks")? } else { task_networks };
+    let mut attachments = Vec::new();
+    for network in &networks {
         network.only(&["Target", "Aliases"])?;
         let name = network.text("Target")?;
         match Network::predefined(&name) {
-            Some(known) if given.len() == 1 => return Ok((known, named)),
+            Some(predefined) if networks.len() == 1 => return Ok((predefined, attachments)),
             Some(_) => {
                 return Err(bad(format!("network {name} cannot be combined with other networks")));
             }
-            None => named.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?),
+            None => attachments.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?),
         }
     }
-    Ok((Network::default(), named))
+    Ok((Network::default(), attachments))
 }
 
 fn read_ports(
@@ -366,9 +366,9 @@ fn read_ports(
             warnings.push(format!("port {published}: the Name field is ignored"));
         }
         if is_mesh {
-            let named = if published == 0 { target } else { published };
+            let port_number = if published == 0 { target } else { published };
             warnings.push(format!(
-                "port {named}: published only on the nodes that run a task, because this cluster has no routing mesh"
+                "port {port_number}: published only on the nodes that run a task, because this cluster has no routing mesh"
             ));
         }
         let protocol = match port.text("Protocol")?.as_str() {
@@ -380,21 +380,21 @@ fn read_ports(
     endpoint.objects("Ports")?.into_iter().map(port).collect()
 }
 
-fn read_mount(given: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
+fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
-    let only =
-        |own: &[&str]| given.only(&[&["Type", "Target", "ReadOnly", "Consistency"], own].concat());
-    let source = given.text("Source")?;
-    let source = match given.text("Type")?.as_str() {
+    let allow_only =
+        |extra: &[&str]| json.only(&[&["Type", "Target", "ReadOnly", "Consistency"], extra].concat());
+    let source = json.text("Source")?;
+    let source = match json.text("Type")?.as_str() {
         "bind" => {
-            only(&["Source", "BindOptions"])?;
-            let options = given.object("BindOptions")?;
+            allow_only(&["Source", "BindOptions"])?;
+            let options = json.object("BindOptions")?;
             options.only(&["Propagation"])?;
             Source::Bind { path: source, propagation: options.text("Propagation")? }
         }
         "volume" | "" => {
-            only(&["Source", "VolumeOptions"])?;
-            let options = given.object("VolumeOptions")?;
+            allow_only(&["Source", "VolumeOptions"])?;
+            let options = json.object("VolumeOptions")?;
             options.only(&["NoCopy", "Labels", "DriverConfig"])?;
             let driver = options.object("DriverConfig")?;
             driver.only(&["Name", "Options"])?;
@@ -407,8 +407,8 @@ fn read_mount(given: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
             })
         }
         "tmpfs" => {
-            only(&["TmpfsOptions"])?;
-            let options = given.object("TmpfsOptions")?;
+            allow_only(&["TmpfsOptions"])?;
+            let options = json.object("TmpfsOptions")?;
             options.only(&["SizeBytes", "Mode"])?;
             let mode = u32::try_from(options.number("Mode")?.unwrap_or(0));
             let mode = mode.map_err(|_| bad("invalid tmpfs mode"))?;
@@ -417,7 +417,7 @@ fn read_mount(given: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
         // Matches Swarm's error message.
         other => return Err(RequestJsonError::Bad(format!("invalid MountType: {other:?}"))),
     };
-    Ok(Mount { target: given.text("Target")?, is_read_only: given.flag("ReadOnly")?, source })
+    Ok(Mount { target: json.text("Target")?, is_read_only: json.flag("ReadOnly")?, source })
 }
 
 /// Replaces an empty object with null, because Go omits empty objects.
@@ -486,12 +486,12 @@ pub(super) fn resources(options: &ContainerOptions) -> Value {
 }
 
 pub(super) fn networks(options: &ContainerOptions) -> Value {
-    let named = Some(options.network).filter(|network| *network != Network::default());
+    let predefined = Some(options.network).filter(|network| *network != Network::default());
     let attachment = |Attachment { network, aliases }: &Attachment| {
         omit_empty(vec![("Target", network.as_str().into()), ("Aliases", json!(aliases))])
     };
-    let named = named.map(|network| json!({ "Target": network.word() }));
-    named.into_iter().chain(options.networks.iter().map(attachment)).collect()
+    let predefined = predefined.map(|network| json!({ "Target": network.word() }));
+    predefined.into_iter().chain(options.networks.iter().map(attachment)).collect()
 }
 
 pub(super) fn log_driver(LogDriver { name, options }: &LogDriver) -> Value {

@@ -40,11 +40,11 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     // As in Swarm, any later change to the service clears the status of the last update, even if
     // the change replaces no task. Otherwise, clients would see the old status and not wait for the
     // new change.
-    let is_past = |update: &&Update| {
-        let ended = update.ended_at.map(|at| i64::try_from(at.nanos()).unwrap_or(i64::MAX));
-        ended.is_some_and(|ended| ended < service.updated_at)
+    let is_stale = |update: &&Update| {
+        let ended_at = update.ended_at.map(|time| i64::try_from(time.nanos()).unwrap_or(i64::MAX));
+        ended_at.is_some_and(|ended_at| ended_at < service.updated_at)
     };
-    let update = service.update.as_ref().filter(|update| !is_past(update));
+    let update = service.update.as_ref().filter(|update| !is_stale(update));
     let job = service.job.map(|job| {
         json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": time(service.updated_at) })
     });
@@ -102,7 +102,7 @@ pub fn spec(spec: &ServiceSpec) -> Value {
         }),
         Mode::GlobalJob => json!({ "GlobalJob": {} }),
     };
-    let rules = |of| if spec.is_job() { Value::Null } else { rules(of) };
+    let rules = |config| if spec.is_job() { Value::Null } else { rules(config) };
     omit_empty(vec![
         ("Name", spec.name.as_str().into()),
         ("Labels", json!(spec.labels.as_map())),
@@ -124,9 +124,9 @@ pub fn task(spec: &ServiceSpec) -> Value {
         None => Value::Null,
     };
     let files = |class| -> Value { task.files_of(class).map(grant).collect() };
-    let own_word = |is_said: bool, word: &'static str| Value::from(Some(word).filter(|_| is_said));
+    let word_if = |is_set: bool, word: &'static str| Value::from(Some(word).filter(|_| is_set));
     let update = task.follow.update();
-    let own = vec![
+    let fields = vec![
         // A host command has no image.
         ("Image", image.into()),
         ("Command", json!(entrypoint)),
@@ -148,12 +148,12 @@ pub fn task(spec: &ServiceSpec) -> Value {
             }
             .into(),
         ),
-        ("SecretUpdate", own_word(update != SecretUpdate::Live, update.word())),
+        ("SecretUpdate", word_if(update != SecretUpdate::Live, update.word())),
         ("SecretSignal", task.follow.signal().map(|signal| signal.to_string()).into()),
         ("Certificates", task.certificates.iter().map(certificate::to_json).collect()),
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
     ];
-    let container = omit_empty(own.into_iter().chain(container::fields(&options)).collect());
+    let container = omit_empty(fields.into_iter().chain(container::fields(&options)).collect());
     omit_empty(vec![
         ("ContainerSpec", container),
         ("Resources", container::resources(&options)),
@@ -170,15 +170,15 @@ fn placement(placement: &Placement) -> Value {
     let Placement { constraints, preferences, max_per_node, platforms } = placement;
     let spread = |preference: &dyn std::fmt::Display| {
         let text = preference.to_string();
-        let by = text.strip_prefix(SPREAD).unwrap_or(&text);
-        json!({ "Spread": { "SpreadDescriptor": by } })
+        let descriptor = text.strip_prefix(SPREAD).unwrap_or(&text);
+        json!({ "Spread": { "SpreadDescriptor": descriptor } })
     };
     let platform = |Platform { os, architecture }: &Platform| {
         omit_empty(vec![("Architecture", architecture.as_str().into()), ("OS", os.as_str().into())])
     };
     omit_empty(vec![
         ("Constraints", constraints.iter().map(ToString::to_string).collect()),
-        ("Preferences", preferences.iter().map(|one| spread(one)).collect()),
+        ("Preferences", preferences.iter().map(|preference| spread(preference)).collect()),
         ("MaxReplicas", unless_0(*max_per_node)),
         ("Platforms", platforms.iter().map(platform).collect()),
     ])
@@ -198,13 +198,13 @@ fn health(check: &Health) -> Value {
     };
     // Omit `StartInterval` if it has the default value, because clients that predate the field
     // compare the response with what they sent.
-    let unsaid = Health::of(Vec::new()).start_interval_ns;
+    let default_ns = Health::of(Vec::new()).start_interval_ns;
     omit_empty(vec![
         ("Test", test),
         ("Interval", check.interval_ns.into()),
         ("Timeout", check.timeout_ns.into()),
         ("StartPeriod", unless_0(check.start_period_ns)),
-        ("StartInterval", Some(check.start_interval_ns).filter(|ns| *ns != unsaid).into()),
+        ("StartInterval", Some(check.start_interval_ns).filter(|ns| *ns != default_ns).into()),
         ("Retries", check.retries.into()),
     ])
 }
@@ -264,10 +264,10 @@ pub struct ParsedSpec {
 
 /// Parses a complete service spec from a client. `before` is the spec that it replaces.
 pub fn read(
-    given: JsonObject<'_>,
+    json: JsonObject<'_>,
     before: Option<&ServiceSpec>,
 ) -> Result<ParsedSpec, RequestJsonError> {
-    given.only(&[
+    json.only(&[
         "Name",
         "Labels",
         "TaskTemplate",
@@ -277,7 +277,7 @@ pub fn read(
         "Networks",
         "EndpointSpec",
     ])?;
-    let template = given.object("TaskTemplate")?;
+    let template = json.object("TaskTemplate")?;
     template.only(&[
         "ContainerSpec",
         "RestartPolicy",
@@ -289,22 +289,22 @@ pub fn read(
         "LogDriver",
     ])?;
     if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
-        let what = "a service runtime other than container";
-        return Err(RequestJsonError::Unsupported(what.to_owned()));
+        let feature = "a service runtime other than container";
+        return Err(RequestJsonError::Unsupported(feature.to_owned()));
     }
     let mut warnings = Vec::new();
-    let described = template.object("ContainerSpec")?;
-    let mut task = read_task(described, before.map(|spec| spec.task.as_ref()))?;
-    let options = container::read(described, template, given, &mut warnings)?;
+    let container_spec = template.object("ContainerSpec")?;
+    let mut task = read_task(container_spec, before.map(|spec| spec.task.as_ref()))?;
+    let options = container::read(container_spec, template, json, &mut warnings)?;
     let mut start = Start {
-        image: described.text("Image")?,
-        user: described.text("User")?,
+        image: container_spec.text("Image")?,
+        user: container_spec.text("User")?,
         options,
         ..Start::default()
     };
     warnings.extend(start.drop_streams_of_command().map(str::to_owned));
-    let entrypoint = described.texts("Command")?;
-    let arguments = described.texts("Args")?;
+    let entrypoint = container_spec.texts("Command")?;
+    let arguments = container_spec.texts("Args")?;
     let entrypoint = if start.image.is_empty() {
         // A host command has no separate entry point.
         task.command = entrypoint.into_iter().chain(arguments).collect();
@@ -315,45 +315,45 @@ pub fn read(
     };
     task.set_start(Start { entrypoint, ..start }).map_err(bad)?;
     task.forced = template.number("ForceUpdate")?.unwrap_or(0);
-    let (mode, replicas, max_concurrent) = read_mode(given.object("Mode")?)?;
+    let (mode, replicas, max_concurrent) = read_mode(json.object("Mode")?)?;
     let spec = ServiceSpec {
-        name: ServiceName::parse(&given.text("Name")?).map_err(bad)?,
-        labels: Labels::parse(given.labels("Labels")?).map_err(bad)?,
+        name: ServiceName::parse(&json.text("Name")?).map_err(bad)?,
+        labels: Labels::parse(json.labels("Labels")?).map_err(bad)?,
         task: Arc::new(task),
         replicas,
         mode,
         max_concurrent,
         placement: read_placement(template.object("Placement")?)?,
         restart: read_restart(template.object("RestartPolicy")?)?,
-        update: read_rules(given, "UpdateConfig")?,
-        rollback: read_rules(given, "RollbackConfig")?,
+        update: read_rules(json, "UpdateConfig")?,
+        rollback: read_rules(json, "RollbackConfig")?,
     };
     Ok(ParsedSpec { spec, warnings })
 }
 
 /// Parses the mode, the number of replicas, and how many may run concurrently.
-fn read_mode(given: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError> {
+fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError> {
     const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
-    given.only(&MODES)?;
-    if MODES.into_iter().filter(|mode| given.has(mode)).count() > 1 {
+    json.only(&MODES)?;
+    if MODES.into_iter().filter(|mode| json.has(mode)).count() > 1 {
         // Matches Swarm's error message.
         return Err(bad("must specify only one service mode"));
     }
-    if given.has("Global") || given.has("GlobalJob") {
-        return Ok((Mode::of(true, given.has("GlobalJob")), 0, 0));
+    if json.has("Global") || json.has("GlobalJob") {
+        return Ok((Mode::of(true, json.has("GlobalJob")), 0, 0));
     }
-    if !given.has("ReplicatedJob") {
-        let replicas = given.object("Replicated")?.number("Replicas")?;
+    if !json.has("ReplicatedJob") {
+        let replicas = json.object("Replicated")?.number("Replicas")?;
         return Ok((Mode::Replicated, replicas.unwrap_or(1), 0));
     }
-    let job = given.object("ReplicatedJob")?;
+    let job = json.object("ReplicatedJob")?;
     job.only(&["MaxConcurrent", "TotalCompletions"])?;
-    let at_once = job.number("MaxConcurrent")?.unwrap_or(1);
-    let total = job.number("TotalCompletions")?.unwrap_or(at_once);
-    if at_once == 0 && total > 0 {
+    let max_concurrent = job.number("MaxConcurrent")?.unwrap_or(1);
+    let total = job.number("TotalCompletions")?.unwrap_or(max_concurrent);
+    if max_concurrent == 0 && total > 0 {
         return Err(bad("a job with MaxConcurrent 0 would never run"));
     }
-    Ok((Mode::ReplicatedJob, total, at_once))
+    Ok((Mode::ReplicatedJob, total, max_concurrent))
 }
 
 /// The `ContainerSpec` fields that this module reads.
@@ -379,35 +379,35 @@ const CONTAINER_FIELDS: &[&str] = &[
 
 /// Parses a string field. Returns `None` if it is empty or absent.
 pub(crate) fn parsed<T, E: std::fmt::Display>(
-    given: JsonObject<'_>,
+    json: JsonObject<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<Option<T>, RequestJsonError> {
-    let text = given.text(name)?;
+    let text = json.text(name)?;
     if text.is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(bad) }
 }
 
 /// Parses a task spec, except for the image and command.
 fn read_task(
-    given: JsonObject<'_>,
+    json: JsonObject<'_>,
     before: Option<&TaskSpec>,
 ) -> Result<TaskSpec, RequestJsonError> {
-    given.only(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
-    let none = TaskSpec::default();
+    json.only(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
+    let empty = TaskSpec::default();
     let default = Stop::default();
-    let before = before.unwrap_or(&none);
+    let before = before.unwrap_or(&empty);
     let mut task = TaskSpec {
-        env: given.texts("Env")?,
-        workdir: parsed(given, "Dir", Workdir::parse)?.unwrap_or_default(),
-        hostname: parsed(given, "Hostname", Hostname::parse)?,
+        env: json.texts("Env")?,
+        workdir: parsed(json, "Dir", Workdir::parse)?.unwrap_or_default(),
+        hostname: parsed(json, "Hostname", Hostname::parse)?,
         stop: Stop {
-            signal: parsed(given, "StopSignal", Signal::parse)?.unwrap_or(default.signal),
-            grace_ns: given.number("StopGracePeriod")?.unwrap_or(default.grace_ns),
+            signal: parsed(json, "StopSignal", Signal::parse)?.unwrap_or(default.signal),
+            grace_ns: json.number("StopGracePeriod")?.unwrap_or(default.grace_ns),
         },
-        certificates: certificate::read(given, &before.certificates)?,
-        follow: read_follow(given, before.follow)?,
-        health: read_health(given.object("Healthcheck")?)?,
-        delivery: match given.text("Isolation")?.as_str() {
+        certificates: certificate::read(json, &before.certificates)?,
+        follow: read_follow(json, before.follow)?,
+        health: read_health(json.object("Healthcheck")?)?,
+        delivery: match json.text("Isolation")?.as_str() {
             "" => before.delivery,
             ISOLATION_OF_DOCKER => Delivery::Shared,
             word => Delivery::parse_word(word)
@@ -416,46 +416,46 @@ fn read_task(
         ..TaskSpec::default()
     };
     for (class, list) in [(Class::Secret, "Secrets"), (Class::Config, "Configs")] {
-        let known: Vec<_> = before.files_of(class).collect();
-        let grants = given.objects(list)?.into_iter().map(|one| read_grant(one, class, &known));
+        let existing: Vec<_> = before.files_of(class).collect();
+        let grants = json.objects(list)?.into_iter().map(|grant| read_grant(grant, class, &existing));
         task.set_files(class, grants.collect::<Result<_, _>>()?);
     }
     task.set_registry(before.registry().cloned());
     Ok(task)
 }
 
-fn read_follow(given: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJsonError> {
-    let update = match given.text("SecretUpdate")?.as_str() {
+fn read_follow(json: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJsonError> {
+    let update = match json.text("SecretUpdate")?.as_str() {
         "" => before.update(),
         word => SecretUpdate::parse_word(word)
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid SecretUpdate: {word:?}")))?,
     };
-    let signal = parsed(given, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
+    let signal = parsed(json, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
     Follow::of(update, signal).map_err(bad)
 }
 
 /// Parses a health check whose test is `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or
 /// `["NONE"]`.
-fn read_health(given: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError> {
-    let mut test = given.texts("Test")?;
+fn read_health(json: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError> {
+    let mut test = json.texts("Test")?;
     match test.first().map(String::as_str) {
         None | Some("NONE") => return Ok(None),
         Some("CMD") => drop(test.remove(0)),
         Some("CMD-SHELL") => drop(test.splice(..1, SHELL.map(str::to_owned))),
         Some(_) => return Err(bad("a health check's test must begin with CMD or CMD-SHELL")),
     }
-    let time = |name: &str, default: u64| {
+    let number_or = |name: &str, default: u64| {
         Ok::<_, RequestJsonError>(
-            given.number(name)?.filter(|number| *number != 0).unwrap_or(default),
+            json.number(name)?.filter(|number| *number != 0).unwrap_or(default),
         )
     };
     let default = Health::of(test);
     Ok(Some(Health {
-        interval_ns: time("Interval", default.interval_ns)?,
-        timeout_ns: time("Timeout", default.timeout_ns)?,
-        retries: u32::try_from(time("Retries", default.retries.into())?).unwrap_or(u32::MAX),
-        start_period_ns: time("StartPeriod", default.start_period_ns)?,
-        start_interval_ns: time("StartInterval", default.start_interval_ns)?,
+        interval_ns: number_or("Interval", default.interval_ns)?,
+        timeout_ns: number_or("Timeout", default.timeout_ns)?,
+        retries: u32::try_from(number_or("Retries", default.retries.into())?).unwrap_or(u32::MAX),
+        start_period_ns: number_or("StartPeriod", default.start_period_ns)?,
+        start_interval_ns: number_or("StartInterval", default.start_interval_ns)?,
         ..default
     }))
 }
@@ -463,16 +463,16 @@ fn read_health(given: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError
 /// Parses a secret or config reference. If the client sent it back unchanged, the existing grant is
 /// kept, including the fields that Docker does not know.
 fn read_grant(
-    given: JsonObject<'_>,
+    json: JsonObject<'_>,
     class: Class,
     before: &[&Grant],
 ) -> Result<Grant, RequestJsonError> {
-    let of = if class.is_secret() { "Secret" } else { "Config" };
+    let prefix = if class.is_secret() { "Secret" } else { "Config" };
     let [id, name, version, env, field] =
-        ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{of}{part}"));
-    given.only(&["File", &id, &name, &version, &env, &field])?;
-    let file = given.object("File")?;
-    let version = given.text(&version)?;
+        ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{prefix}{part}"));
+    json.only(&["File", &id, &name, &version, &env, &field])?;
+    let file = json.object("File")?;
+    let version = json.text(&version)?;
     let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
     let target = file.text("Name")?;
     let uid = file.text("UID")?;
@@ -484,84 +484,84 @@ fn read_grant(
         mode: mode.map_err(|_| bad("invalid file mode"))?,
         version: &version,
     };
-    let grant = Grant::parse(class, (&given.text(&id)?, &given.text(&name)?), file).map_err(bad)?;
+    let grant = Grant::parse(class, (&json.text(&id)?, &json.text(&name)?), file).map_err(bad)?;
     // A client that changes only a file's owner or mode must not widen it to the whole object.
-    let file = before.iter().find(|one| one.object == grant.object && one.target == grant.target);
-    let field = parsed(given, &field, FieldName::parse)?.or_else(|| file?.field.clone());
-    let grant = Grant { variable: parsed(given, &env, VariableName::parse)?, field, ..grant };
-    let is_same = |known: &Grant| {
+    let file = before.iter().find(|existing| existing.object == grant.object && existing.target == grant.target);
+    let field = parsed(json, &field, FieldName::parse)?.or_else(|| file?.field.clone());
+    let grant = Grant { variable: parsed(json, &env, VariableName::parse)?, field, ..grant };
+    let is_same = |existing: &Grant| {
         let owner = |id: Option<u32>| Some(id.unwrap_or(0));
-        let uid = owner(known.uid);
-        let gid = owner(known.gid);
-        let known = known.clone();
-        let is_said = !version.is_empty();
-        let version = if is_said { known.version.clone() } else { grant.version.clone() };
-        let variable = known.variable.clone().filter(|_| grant.variable.is_some());
-        Grant { uid, gid, version, variable, ..known } == grant
+        let uid = owner(existing.uid);
+        let gid = owner(existing.gid);
+        let existing = existing.clone();
+        let has_version = !version.is_empty();
+        let version = if has_version { existing.version.clone() } else { grant.version.clone() };
+        let variable = existing.variable.clone().filter(|_| grant.variable.is_some());
+        Grant { uid, gid, version, variable, ..existing } == grant
     };
-    let known = before.iter().find(|known| is_same(known)).map(|known| (*known).clone());
-    Ok(known.unwrap_or(grant))
+    let existing = before.iter().find(|existing| is_same(existing)).map(|existing| (*existing).clone());
+    Ok(existing.unwrap_or(grant))
 }
 
-fn read_restart(given: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError> {
+fn read_restart(json: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError> {
     let default = RestartPolicy::default();
-    let condition = match given.text("Condition")?.as_str() {
+    let condition = match json.text("Condition")?.as_str() {
         "" => default.condition,
         word => RestartCondition::parse_word(word)
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid RestartCondition: {word:?}")))?,
     };
-    let attempts = given.number("MaxAttempts")?.unwrap_or(0);
+    let attempts = json.number("MaxAttempts")?.unwrap_or(0);
     Ok(RestartPolicy {
         condition,
-        delay_ns: given.number("Delay")?.unwrap_or(default.delay_ns),
+        delay_ns: json.number("Delay")?.unwrap_or(default.delay_ns),
         attempts_max: u32::try_from(attempts).unwrap_or(u32::MAX),
-        window_ns: given.number("Window")?.unwrap_or(0),
+        window_ns: json.number("Window")?.unwrap_or(0),
     })
 }
 
-fn read_placement(given: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
-    given.only(&["Constraints", "Preferences", "MaxReplicas", "Platforms"])?;
-    let spread = |one: JsonObject<'_>| {
-        Ok(format!("{SPREAD}{}", one.object("Spread")?.text("SpreadDescriptor")?))
+fn read_placement(json: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
+    json.only(&["Constraints", "Preferences", "MaxReplicas", "Platforms"])?;
+    let spread = |preference: JsonObject<'_>| {
+        Ok(format!("{SPREAD}{}", preference.object("Spread")?.text("SpreadDescriptor")?))
     };
-    let preferences = given.objects("Preferences")?.into_iter().map(spread);
+    let preferences = json.objects("Preferences")?.into_iter().map(spread);
     let preferences: Vec<_> = preferences.collect::<Result<_, RequestJsonError>>()?;
-    let placement = Placement::parse(&given.texts("Constraints")?, &preferences).map_err(bad)?;
-    let platform = |one: JsonObject<'_>| {
-        Ok(Platform { os: one.text("OS")?, architecture: one.text("Architecture")? })
+    let placement = Placement::parse(&json.texts("Constraints")?, &preferences).map_err(bad)?;
+    let platform = |platform: JsonObject<'_>| {
+        Ok(Platform { os: platform.text("OS")?, architecture: platform.text("Architecture")? })
     };
-    let platforms = given.objects("Platforms")?.into_iter().map(platform);
+    let platforms = json.objects("Platforms")?.into_iter().map(platform);
     let placement =
         placement.on(platforms.collect::<Result<_, RequestJsonError>>()?).map_err(bad)?;
-    Ok(Placement { max_per_node: given.number("MaxReplicas")?.unwrap_or(0), ..placement })
+    Ok(Placement { max_per_node: json.number("MaxReplicas")?.unwrap_or(0), ..placement })
 }
 
-fn read_rules(given: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, RequestJsonError> {
+fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, RequestJsonError> {
     let default = UpdateRules::default();
-    if !given.has(name) {
+    if !json.has(name) {
         return Ok(default);
     }
-    let given = given.object(name)?;
-    let on_failure = match given.text("FailureAction")?.as_str() {
+    let json = json.object(name)?;
+    let on_failure = match json.text("FailureAction")?.as_str() {
         "" => default.on_failure,
         word => FailureAction::parse_word(word).ok_or_else(|| {
             RequestJsonError::Bad(format!("unrecognized update failure action {word}"))
         })?,
     };
-    let order = match given.text("Order")?.as_str() {
+    let order = match json.text("Order")?.as_str() {
         "" => default.order,
         word => Order::parse_word(word)
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid order: {word}")))?,
     };
-    let ratio = given.fraction("MaxFailureRatio")?;
-    let known =
+    let ratio = json.fraction("MaxFailureRatio")?;
+    let permille =
         (0..=PERMILLE).find(|share| f64::from(*share) / f64::from(PERMILLE) + 0.000_5 > ratio);
-    let known = known.filter(|_| ratio >= 0.0);
+    let permille = permille.filter(|_| ratio >= 0.0);
     Ok(UpdateRules {
-        parallelism: given.number("Parallelism")?.unwrap_or(default.parallelism),
-        delay_ns: given.number("Delay")?.unwrap_or(0),
-        monitor_ns: given.number("Monitor")?.filter(|ns| *ns != 0).unwrap_or(default.monitor_ns),
-        failures_permille: known
+        parallelism: json.number("Parallelism")?.unwrap_or(default.parallelism),
+        delay_ns: json.number("Delay")?.unwrap_or(0),
+        monitor_ns: json.number("Monitor")?.filter(|ns| *ns != 0).unwrap_or(default.monitor_ns),
+        failures_permille: permille
             .ok_or_else(|| bad("update-maxfailureratio cannot be less than 0 or bigger than 1"))?,
         on_failure,
         order,

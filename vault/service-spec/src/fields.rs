@@ -4,13 +4,13 @@ use serde_json::Value;
 
 /// Builds an object, omitting empty fields as Go's `omitempty` does.
 pub fn omit_empty(fields: Vec<(&str, Value)>) -> Value {
-    let says = |value: &Value| match value {
+    let is_present = |value: &Value| match value {
         Value::Null => false,
         Value::String(text) => !text.is_empty(),
         Value::Array(values) => !values.is_empty(),
         _ => true,
     };
-    let fields = fields.into_iter().filter(|(_, value)| says(value));
+    let fields = fields.into_iter().filter(|(_, value)| is_present(value));
     Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect())
 }
 

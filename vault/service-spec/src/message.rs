@@ -24,14 +24,14 @@ use crate::{certificate, container};
 const CAUSES: [Cause; 3] = [Cause::Spec, Cause::Rollback, Cause::Values];
 const PROGRESS: [Progress; 3] = [Progress::Running, Progress::Paused, Progress::Done];
 
-fn number_of<T: PartialEq>(known: &[T], word: &T) -> u32 {
-    let at = known.iter().position(|known| known == word);
-    at.and_then(|at| u32::try_from(at).ok()).unwrap_or(u32::MAX)
+fn number_of<T: PartialEq>(variants: &[T], value: &T) -> u32 {
+    let index = variants.iter().position(|variant| variant == value);
+    index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX)
 }
 
-fn of_number<T: Copy>(known: &[T], field: &'static str, number: u32) -> Result<T, MessageError> {
-    let found = usize::try_from(number).ok().and_then(|at| known.get(at));
-    found.copied().ok_or(MessageError::Range { field })
+fn of_number<T: Copy>(variants: &[T], field: &'static str, number: u32) -> Result<T, MessageError> {
+    let variant = usize::try_from(number).ok().and_then(|index| variants.get(index));
+    variant.copied().ok_or(MessageError::Range { field })
 }
 
 /// Returns `None` if the value is the default.
@@ -235,8 +235,8 @@ fn stop_from(stop: spec::Stop) -> Result<Stop, MessageError> {
 }
 
 fn follow_from(follow: spec::Follow) -> Result<Follow, MessageError> {
-    let wanted = Some(follow.signal).filter(|number| *number != 0).map(signal).transpose()?;
-    Ok(Follow::of(word("the secret update policy", follow.how)?, wanted)?)
+    let reload_signal = Some(follow.signal).filter(|number| *number != 0).map(signal).transpose()?;
+    Ok(Follow::of(word("the secret update policy", follow.how)?, reload_signal)?)
 }
 
 fn restart_to(policy: RestartPolicy) -> spec::Restart {

@@ -54,13 +54,13 @@ impl<'a> JsonObject<'a> {
 
     fn field(&self, name: &str) -> Option<&'a Value> {
         let exact = self.fields.get(name);
-        let folded = || self.fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        exact.or_else(|| folded().map(|(_, value)| value)).filter(|value| !value.is_null())
+        let find_folded = || self.fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        exact.or_else(|| find_folded().map(|(_, value)| value)).filter(|value| !value.is_null())
     }
 
-    fn wrong(&self, name: &str, wanted: &str) -> RequestJsonError {
+    fn wrong(&self, name: &str, expected: &str) -> RequestJsonError {
         let dot = if self.path.is_empty() { "" } else { "." };
-        RequestJsonError::Bad(format!("invalid JSON: {}{dot}{name} must be {wanted}", self.path))
+        RequestJsonError::Bad(format!("invalid JSON: {}{dot}{name} must be {expected}", self.path))
     }
 
     /// Returns whether the field is present and not null.
@@ -103,47 +103,47 @@ impl<'a> JsonObject<'a> {
     }
 
     pub fn objects(&self, name: &'static str) -> Result<Vec<Self>, RequestJsonError> {
-        let wrong = || self.wrong(name, "a list of objects");
+        let type_error = || self.wrong(name, "a list of objects");
         let values = match self.field(name) {
             None => return Ok(Vec::new()),
             Some(Value::Array(values)) => values,
-            Some(_) => return Err(wrong()),
+            Some(_) => return Err(type_error()),
         };
         let object = |value: &'a Value| match value {
             Value::Object(fields) => Ok(Self { fields, path: name }),
-            _ => Err(wrong()),
+            _ => Err(type_error()),
         };
         values.iter().map(object).collect()
     }
 
     pub fn texts(&self, name: &str) -> Result<Vec<String>, RequestJsonError> {
-        let wrong = || self.wrong(name, "a list of strings");
+        let type_error = || self.wrong(name, "a list of strings");
         let values = match self.field(name) {
             None => return Ok(Vec::new()),
             Some(Value::Array(values)) => values,
-            Some(_) => return Err(wrong()),
+            Some(_) => return Err(type_error()),
         };
-        values.iter().map(|value| value.as_str().map(str::to_owned).ok_or_else(wrong)).collect()
+        values.iter().map(|value| value.as_str().map(str::to_owned).ok_or_else(type_error)).collect()
     }
 
     pub fn labels(&self, name: &str) -> Result<BTreeMap<String, String>, RequestJsonError> {
-        let wrong = || self.wrong(name, "an object with string values");
+        let type_error = || self.wrong(name, "an object with string values");
         let fields = match self.field(name) {
             None => return Ok(BTreeMap::new()),
             Some(Value::Object(fields)) => fields,
-            Some(_) => return Err(wrong()),
+            Some(_) => return Err(type_error()),
         };
         let label = |(key, value): (&String, &Value)| {
-            value.as_str().map(|value| (key.clone(), value.to_owned())).ok_or_else(wrong)
+            value.as_str().map(|value| (key.clone(), value.to_owned())).ok_or_else(type_error)
         };
         fields.iter().map(label).collect()
     }
 
-    /// Rejects any field that is not in `known`, unless it has a zero value.
-    pub fn only(&self, known: &[&str]) -> Result<(), RequestJsonError> {
-        let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
-        let mut others = self.fields.iter().filter(|(name, _)| !is_known(name));
-        match others.find(|(_, value)| !is_zero_value(value)) {
+    /// Rejects any field that is not in `allowed`, unless it has a zero value.
+    pub fn only(&self, allowed: &[&str]) -> Result<(), RequestJsonError> {
+        let is_allowed = |name: &str| allowed.iter().any(|field| field.eq_ignore_ascii_case(name));
+        let mut unknown = self.fields.iter().filter(|(name, _)| !is_allowed(name));
+        match unknown.find(|(_, value)| !is_zero_value(value)) {
             Some((name, _)) => Err(RequestJsonError::Unsupported(name.clone())),
             None => Ok(()),
         }
@@ -159,10 +159,10 @@ mod tests {
     #[test]
     fn names_are_case_insensitive_and_null_is_absent() {
         let value = json!({ "name": "x", "Count": null, "Labels": { "a": "b" } });
-        let given = JsonObject::of(&value).unwrap();
-        assert_eq!(given.text("Name"), Ok("x".to_owned()));
-        assert_eq!(given.number("Count"), Ok(None));
-        assert_eq!(given.labels("Labels").unwrap()["a"], "b");
+        let json = JsonObject::of(&value).unwrap();
+        assert_eq!(json.text("Name"), Ok("x".to_owned()));
+        assert_eq!(json.number("Count"), Ok(None));
+        assert_eq!(json.labels("Labels").unwrap()["a"], "b");
     }
 
     #[test]
@@ -178,8 +178,8 @@ mod tests {
         let empty =
             json!({ "Name": "x", "Mounts": [], "Limits": { "NanoCPUs": 0 }, "Init": false });
         assert_eq!(JsonObject::of(&empty).unwrap().only(&["Name"]), Ok(()));
-        let asked = json!({ "Name": "x", "Mounts": [{ "Target": "/x" }] });
-        let refused = JsonObject::of(&asked).unwrap().only(&["Name"]).unwrap_err();
+        let with_mounts = json!({ "Name": "x", "Mounts": [{ "Target": "/x" }] });
+        let refused = JsonObject::of(&with_mounts).unwrap().only(&["Name"]).unwrap_err();
         assert_eq!(refused.to_string(), "Mounts is not supported by this swarm");
     }
 }

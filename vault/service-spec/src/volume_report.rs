@@ -26,20 +26,20 @@ pub fn decode_volume_report(bytes: &[u8]) -> Result<VolumeReport, MessageError> 
 }
 
 pub fn report_to(report: &VolumeReport) -> stored::VolumeReport {
-    let consumer = |one: &Consumer| stored::Consumer {
-        is_unit: one.kind == HolderKind::Unit,
-        name: one.name.clone(),
-        held: held_to(&one.held),
+    let consumer_to = |consumer: &Consumer| stored::Consumer {
+        is_unit: consumer.kind == HolderKind::Unit,
+        name: consumer.name.clone(),
+        held: held_to(&consumer.held),
         on_rotation: (0..)
             .zip(REACTIONS)
-            .find(|(_, it)| *it == one.on_rotation)
-            .map_or(0, |it| it.0),
+            .find(|(_, reaction)| *reaction == consumer.on_rotation)
+            .map_or(0, |pair| pair.0),
     };
-    let volume = |one: &VolumeUse| stored::VolumeUse {
-        volume: one.volume.clone(),
-        shown: held_to(&one.shown),
-        consumers: one.consumers.iter().map(consumer).collect(),
-        restart: match &one.restart {
+    let volume_to = |usage: &VolumeUse| stored::VolumeUse {
+        volume: usage.volume.clone(),
+        shown: held_to(&usage.shown),
+        consumers: usage.consumers.iter().map(consumer_to).collect(),
+        restart: match &usage.restart {
             Restart::Idle => None,
             Restart::Wanted => Some(StoredRestart::Wanted(stored::Blank {})),
             Restart::Granted => Some(StoredRestart::Granted(stored::Blank {})),
@@ -51,7 +51,7 @@ pub fn report_to(report: &VolumeReport) -> stored::VolumeReport {
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot.clone(),
-        volumes: report.volumes.iter().map(volume).collect(),
+        volumes: report.volumes.iter().map(volume_to).collect(),
     }
 }
 
@@ -65,29 +65,29 @@ pub fn report_from(report: stored::VolumeReport) -> Result<VolumeReport, Message
     })
 }
 
-pub fn held_to(held: &[HeldVersion]) -> Vec<stored::Held> {
-    let one = |held: &HeldVersion| stored::Held {
-        object: held.object.to_string(),
-        version: held.version,
-        is_standby: held.is_standby,
+pub fn held_to(versions: &[HeldVersion]) -> Vec<stored::Held> {
+    let to_message = |version: &HeldVersion| stored::Held {
+        object: version.object.to_string(),
+        version: version.version,
+        is_standby: version.is_standby,
     };
-    held.iter().map(one).collect()
+    versions.iter().map(to_message).collect()
 }
 
-pub fn held_from(held: Vec<stored::Held>) -> Result<Vec<HeldVersion>, MessageError> {
-    let one = |held: stored::Held| {
-        let stored::Held { object, version, is_standby } = held;
+pub fn held_from(versions: Vec<stored::Held>) -> Result<Vec<HeldVersion>, MessageError> {
+    let from_message = |message: stored::Held| {
+        let stored::Held { object, version, is_standby } = message;
         Ok(HeldVersion { object: ObjectId::parse(&object)?, version, is_standby })
     };
-    held.into_iter().map(one).collect()
+    versions.into_iter().map(from_message).collect()
 }
 
-fn use_from(one: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
+fn use_from(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     Ok(VolumeUse {
-        volume: one.volume,
-        shown: held_from(one.shown)?,
-        consumers: one.consumers.into_iter().map(consumer_from).collect::<Result<_, _>>()?,
-        restart: match one.restart {
+        volume: usage.volume,
+        shown: held_from(usage.shown)?,
+        consumers: usage.consumers.into_iter().map(consumer_from).collect::<Result<_, _>>()?,
+        restart: match usage.restart {
             None => Restart::Idle,
             Some(StoredRestart::Wanted(_)) => Restart::Wanted,
             Some(StoredRestart::Granted(_)) => Restart::Granted,
@@ -96,12 +96,12 @@ fn use_from(one: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     })
 }
 
-fn consumer_from(one: stored::Consumer) -> Result<Consumer, MessageError> {
-    let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == one.on_rotation);
+fn consumer_from(consumer: stored::Consumer) -> Result<Consumer, MessageError> {
+    let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == consumer.on_rotation);
     Ok(Consumer {
-        kind: if one.is_unit { HolderKind::Unit } else { HolderKind::Container },
-        name: one.name,
-        held: held_from(one.held)?,
+        kind: if consumer.is_unit { HolderKind::Unit } else { HolderKind::Container },
+        name: consumer.name,
+        held: held_from(consumer.held)?,
         on_rotation: on_rotation.ok_or(MessageError::Range { field: "on_rotation" })?.1,
     })
 }

@@ -91,7 +91,7 @@ impl Generations {
     }
 
     fn iter(&self) -> impl Iterator<Item = &Self> {
-        std::iter::successors(Some(self), |this| this.next.get().map(|next| &**next))
+        std::iter::successors(Some(self), |generation| generation.next.get().map(|next| &**next))
     }
 }
 
@@ -111,10 +111,10 @@ impl DiskKey {
     /// Like `filled`, but the key is sealed under an unlock key from the start.
     pub fn locked(
         fill: impl FnOnce(&mut [u8]),
-        under: &UnlockKey,
+        unlock_key: &UnlockKey,
         version: u32,
     ) -> Result<Self, GuardError> {
-        Ok(Self::of(Generations::new(fill)?, Some(Lock::new(under, version)?)))
+        Ok(Self::of(Generations::new(fill)?, Some(Lock::new(unlock_key, version)?)))
     }
 
     fn of(keys: Generations, lock: Option<Lock>) -> Self {
@@ -130,15 +130,15 @@ impl DiskKey {
     /// Returns all keys, newest first, with their generation numbers, which are local to this
     /// process.
     pub fn all(&self) -> Vec<(usize, &[u8; KEY_BYTES])> {
-        let all = self.keys.iter().enumerate();
-        let mut all: Vec<_> = all.map(|(number, one)| (number, exposed(&one.key))).collect();
-        all.reverse();
-        all
+        let generations = self.keys.iter().enumerate();
+        let mut keys: Vec<_> = generations.map(|(number, generation)| (number, exposed(&generation.key))).collect();
+        keys.reverse();
+        keys
     }
 
     /// Returns the key of the given generation.
     pub fn generation(&self, number: usize) -> Option<&[u8; KEY_BYTES]> {
-        self.keys.iter().nth(number).map(|one| exposed(&one.key))
+        self.keys.iter().nth(number).map(|generation| exposed(&generation.key))
     }
 
     /// Returns the newest generation number.
@@ -182,14 +182,14 @@ impl DiskKey {
     /// key if `fill_next` is set and the file has a free slot.
     pub fn change(
         &self,
-        under: Option<(&UnlockKey, u32)>,
+        unlock_key: Option<(&UnlockKey, u32)>,
         fill_next: Fill<'_>,
         nonces: Nonces<'_>,
     ) -> Result<DiskKeyChange, GuardError> {
-        let lock = under.map(|(key, version)| Lock::new(key, version)).transpose()?;
+        let lock = unlock_key.map(|(key, version)| Lock::new(key, version)).transpose()?;
         let first_kept = self.first_kept();
-        let has_room = self.newest() + 1 - first_kept < usize::from(DISK_KEYS_MAX);
-        let next = fill_next.filter(|_| has_room).map(Generations::new).transpose()?;
+        let has_free_slot = self.newest() + 1 - first_kept < usize::from(DISK_KEYS_MAX);
+        let next = fill_next.filter(|_| has_free_slot).map(Generations::new).transpose()?;
         let file = self.file(next.as_ref(), first_kept, lock.as_ref(), nonces);
         Ok(DiskKeyChange { file, next: next.map(Box::new), first_kept, lock })
     }
@@ -202,13 +202,13 @@ impl DiskKey {
     ) -> Result<DiskKeyChange, GuardError> {
         let first_kept = first.clamp(self.first_kept(), self.newest());
         let lock = self.lock.lock();
-        let copied = |lock: &Lock| {
-            let key = |bytes: &mut [u8]| bytes.copy_from_slice(lock.key.expose());
-            Guarded::filled(KEY_BYTES, key).map(|key| Lock { key, version: lock.version })
+        let copy_lock = |lock: &Lock| {
+            let fill = |bytes: &mut [u8]| bytes.copy_from_slice(lock.key.expose());
+            Guarded::filled(KEY_BYTES, fill).map(|key| Lock { key, version: lock.version })
         };
-        let copied = lock.as_ref().map(copied).transpose()?;
+        let lock_copy = lock.as_ref().map(copy_lock).transpose()?;
         let file = self.file(None, first_kept, lock.as_ref(), nonces);
-        Ok(DiskKeyChange { file, next: None, first_kept, lock: copied })
+        Ok(DiskKeyChange { file, next: None, first_kept, lock: lock_copy })
     }
 
     /// Applies a change after its file has been written to disk.
@@ -235,8 +235,8 @@ impl DiskKey {
         file.extend_from_slice(&VERSION.to_le_bytes());
         let count = u16::try_from(keys.len()).expect("there are at most 64 keys");
         file.extend_from_slice(&count.to_le_bytes());
-        for one in keys {
-            add_slot(&mut file, exposed(&one.key), lock, nonces);
+        for generation in keys {
+            add_slot(&mut file, exposed(&generation.key), lock, nonces);
         }
         let digest = digest::digest(&digest::SHA256, &file);
         file.extend_from_slice(digest.as_ref());
@@ -256,18 +256,18 @@ impl DiskKey {
 
     /// Parses a file whose keys are sealed under an unlock key. The error does not reveal which
     /// slot failed.
-    pub fn parse_locked(file: &[u8], under: &UnlockKey) -> Result<Self, DiskKeyError> {
+    pub fn parse_locked(file: &[u8], unlock_key: &UnlockKey) -> Result<Self, DiskKeyError> {
         let slots = checked_slots(file)?;
         if kind(slots)? == CLEAR {
             return Err(DiskKeyError::NotLocked);
         }
         let version = u32::from_le_bytes(array(slots, 4));
         let keys = slots.chunks_exact(SLOT_BYTES).map(|slot| {
-            let mut is_open = false;
-            let key = Generations::new(|key| is_open = open_slot(slot, under.expose(), key))?;
-            if is_open { Ok(key) } else { Err(DiskKeyError::WrongKey) }
+            let mut is_decrypted = false;
+            let key = Generations::new(|key| is_decrypted = open_slot(slot, unlock_key.expose(), key))?;
+            if is_decrypted { Ok(key) } else { Err(DiskKeyError::WrongKey) }
         });
-        Self::linked(keys, Some(Lock::new(under, version)?))
+        Self::linked(keys, Some(Lock::new(unlock_key, version)?))
     }
 
     /// Returns the version of a file's unlock key, or `None` if its keys are in plaintext.
@@ -285,9 +285,9 @@ impl DiskKey {
         let linked = keys
             .into_iter()
             .rev()
-            .reduce(|next, one| Generations { next: OnceLock::from(Box::new(next)), ..one });
-        let none = FileError::Length { file: NAME, offset: 10 };
-        Ok(Self::of(linked.ok_or(none)?, lock))
+            .reduce(|next, generation| Generations { next: OnceLock::from(Box::new(next)), ..generation });
+        let empty_error = FileError::Length { file: NAME, offset: 10 };
+        Ok(Self::of(linked.ok_or(empty_error)?, lock))
     }
 }
 
@@ -299,17 +299,17 @@ fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
     if file[..8] != *MAGIC {
         return Err(FileError::OtherMagic { file: NAME }.into());
     }
-    let found = u16::from_le_bytes(array(file, 8));
-    if found != VERSION {
-        return Err(FileError::OtherVersion { file: NAME, found, known: VERSION }.into());
+    let version = u16::from_le_bytes(array(file, 8));
+    if version != VERSION {
+        return Err(FileError::OtherVersion { file: NAME, found: version, known: VERSION }.into());
     }
     let (body, digest) = file.split_at(file.len() - DIGEST_BYTES);
     if digest::digest(&digest::SHA256, body).as_ref() != digest {
         return Err(FileError::DoesNotOpen { file: NAME, offset: HEAD_BYTES }.into());
     }
     let count = u16::from_le_bytes(array(file, 10));
-    let fits = body.len() == HEAD_BYTES + usize::from(count) * SLOT_BYTES;
-    if !fits || !(1..=DISK_KEYS_MAX).contains(&count) {
+    let is_complete = body.len() == HEAD_BYTES + usize::from(count) * SLOT_BYTES;
+    if !is_complete || !(1..=DISK_KEYS_MAX).contains(&count) {
         return Err(FileError::Length { file: NAME, offset: 10 }.into());
     }
     Ok(&body[HEAD_BYTES..])
@@ -318,11 +318,11 @@ fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
 /// Returns the slots' kind, checking that they all have the same one.
 fn kind(slots: &[u8]) -> Result<u8, DiskKeyError> {
     let first = slots[0];
-    let fits = |slot: &[u8]| slot[0] == first && slot[1..4] == [0; 3] && first <= LOCKED;
-    match slots.chunks_exact(SLOT_BYTES).position(|slot| !fits(slot)) {
+    let is_valid = |slot: &[u8]| slot[0] == first && slot[1..4] == [0; 3] && first <= LOCKED;
+    match slots.chunks_exact(SLOT_BYTES).position(|slot| !is_valid(slot)) {
         None => Ok(first),
-        Some(at) => {
-            let offset = HEAD_BYTES + at * SLOT_BYTES;
+        Some(index) => {
+            let offset = HEAD_BYTES + index * SLOT_BYTES;
             Err(FileError::Content { file: NAME, offset }.into())
         }
     }
@@ -344,23 +344,23 @@ fn add_slot(
     file.extend_from_slice(&[0; 16]);
     let Some(lock) = lock else { return };
     let (head, body) = file[start..].split_at_mut(SLOT_HEAD + 24);
-    let (text, place_of_tag) = body.split_at_mut(KEY_BYTES);
-    let tag = encrypt(exposed(&lock.key), nonce, &associated(head), text);
+    let (buffer, tag_bytes) = body.split_at_mut(KEY_BYTES);
+    let tag = encrypt(exposed(&lock.key), nonce, &associated(head), buffer);
     wipe_stack();
-    place_of_tag.copy_from_slice(&tag);
+    tag_bytes.copy_from_slice(&tag);
 }
 
 /// Decrypts a slot into `key`, which is zeroed on failure.
-fn open_slot(slot: &[u8], under: &[u8; KEY_BYTES], key: &mut [u8]) -> bool {
+fn open_slot(slot: &[u8], unlock_key: &[u8; KEY_BYTES], key: &mut [u8]) -> bool {
     key.copy_from_slice(&slot[32..64]);
     let nonce = array(slot, SLOT_HEAD);
     let tag = array::<16>(slot, 64);
-    let is_open = decrypt(under, nonce, &associated(slot), Tag::from(tag), key);
+    let is_decrypted = decrypt(unlock_key, nonce, &associated(slot), Tag::from(tag), key);
     wipe_stack();
-    if !is_open {
+    if !is_decrypted {
         key.fill(0);
     }
-    is_open
+    is_decrypted
 }
 
 /// Returns a slot's associated data. It needs no cluster or node ID, because the files that hold
@@ -372,23 +372,23 @@ fn associated(slot: &[u8]) -> Vec<u8> {
 /// Encrypts a key in place. This function must not be inlined, because `wipe_stack` cannot wipe its
 /// caller's own frame.
 #[inline(never)]
-fn encrypt(under: &[u8; KEY_BYTES], nonce: [u8; 24], data: &[u8], text: &mut [u8]) -> Tag {
-    XChaCha20Poly1305::new(under.into())
-        .encrypt_inout_detached(&XNonce::from(nonce), data, text.into())
+fn encrypt(unlock_key: &[u8; KEY_BYTES], nonce: [u8; 24], aad: &[u8], buffer: &mut [u8]) -> Tag {
+    XChaCha20Poly1305::new(unlock_key.into())
+        .encrypt_inout_detached(&XNonce::from(nonce), aad, buffer.into())
         .expect("a key is far below the cipher's limit")
 }
 
 /// Decrypts a key in place. Like `encrypt`, this function must not be inlined.
 #[inline(never)]
 fn decrypt(
-    under: &[u8; KEY_BYTES],
+    unlock_key: &[u8; KEY_BYTES],
     nonce: [u8; 24],
-    data: &[u8],
+    aad: &[u8],
     tag: Tag,
-    text: &mut [u8],
+    buffer: &mut [u8],
 ) -> bool {
-    let cipher = XChaCha20Poly1305::new(under.into());
-    cipher.decrypt_inout_detached(&XNonce::from(nonce), data, text.into(), &tag).is_ok()
+    let cipher = XChaCha20Poly1305::new(unlock_key.into());
+    cipher.decrypt_inout_detached(&XNonce::from(nonce), aad, buffer.into(), &tag).is_ok()
 }
 
 /// An error from reading the disk key file.
@@ -414,7 +414,7 @@ pub fn with_any<T, E>(
 ) -> Result<T, E> {
     let older = disk_key.all().into_iter().skip(1);
     older.fold(open(disk_key.expose()), |opened, (_, key)| {
-        opened.or_else(|refused| open(key).map_err(|_| refused))
+        opened.or_else(|error| open(key).map_err(|_| error))
     })
 }
 

@@ -29,12 +29,12 @@ pub trait Folder: Send + Sync {
     }
     /// Reads from a file at `offset`. Returns the number of bytes read, which is short at the end
     /// of the file.
-    fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> io::Result<usize> {
+    fn read_at(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let bytes = self.read(name)?;
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
         let rest = rest.unwrap_or_default();
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let count = rest.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&rest[..count]);
         Ok(count)
     }
     /// Creates a file, which must not already exist.
@@ -75,43 +75,43 @@ pub struct FileReader<'a> {
 
 impl<'a> FileReader<'a> {
     /// Creates a reader that starts at the beginning of the file.
-    pub fn new(folder: &'a dyn Folder, name: &'a str) -> Self {
-        Self { folder, name, offset: 0 }
+    pub fn new(dir: &'a dyn Folder, name: &'a str) -> Self {
+        Self { folder: dir, name, offset: 0 }
     }
 }
 
 impl io::Read for FileReader<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.folder.read_at(self.name, self.offset, into)?;
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.folder.read_at(self.name, self.offset, buffer)?;
         self.offset += u64::try_from(count).expect("sizes fit in 64 bits");
         Ok(count)
     }
 }
 
 /// Replaces a file atomically, so that it has either its old contents or all of the new ones.
-pub fn replace(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let draft = format!("{name}.new");
-    match folder.remove(&draft) {
+pub fn replace(dir: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let temp_name = format!("{name}.new");
+    match dir.remove(&temp_name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(_) | Ok(()) => {}
     }
-    let file = folder.create(&draft)?;
+    let file = dir.create(&temp_name)?;
     file.write_at(0, bytes)?;
     file.flush()?;
-    folder.rename(&draft, name)?;
-    folder.flush()
+    dir.rename(&temp_name, name)?;
+    dir.flush()
 }
 
 /// Replaces a file atomically and overwrites the old contents, which would otherwise stay on disk
 /// until the space is reused. Overwriting has no effect on copy-on-write storage.
-pub fn replace_and_wipe(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let before = match folder.open(name) {
-        Ok(file) => Some((file, folder.length(name)?)),
+pub fn replace_and_wipe(dir: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let old_file = match dir.open(name) {
+        Ok(file) => Some((file, dir.length(name)?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
-    replace(folder, name, bytes)?;
-    let Some((file, length)) = before else { return Ok(()) };
+    replace(dir, name, bytes)?;
+    let Some((file, length)) = old_file else { return Ok(()) };
     let length = usize::try_from(length).map_err(io::Error::other)?;
     file.write_at(0, &vec![0; length])?;
     file.flush()
@@ -161,14 +161,14 @@ impl Folder for RealFolder {
         Ok(self.to_read(name)?.metadata()?.len())
     }
 
-    fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> io::Result<usize> {
+    fn read_at(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let file = self.to_read(name)?;
         let mut count = 0;
-        while count < into.len() {
-            let at = offset + u64::try_from(count).expect("sizes fit in 64 bits");
-            match file.read_at(&mut into[count..], at) {
+        while count < buffer.len() {
+            let position = offset + u64::try_from(count).expect("sizes fit in 64 bits");
+            match file.read_at(&mut buffer[count..], position) {
                 Ok(0) => break,
-                Ok(more) => count += more,
+                Ok(n) => count += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -236,12 +236,12 @@ impl StoredFile for RealFile {
     }
 
     fn free_after(&self, offset: u64) {
-        let Ok(known) = self.0.metadata() else { return };
+        let Ok(metadata) = self.0.metadata() else { return };
         // Check the allocated size first, because an earlier run has usually freed the space
         // already.
-        if known.blocks().saturating_mul(BLOCK_BYTES) > offset && known.len() > offset {
+        if metadata.blocks().saturating_mul(BLOCK_BYTES) > offset && metadata.len() > offset {
             let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            rustix::fs::fallocate(&self.0, hole, offset, known.len() - offset).ok();
+            rustix::fs::fallocate(&self.0, hole, offset, metadata.len() - offset).ok();
         }
     }
 }

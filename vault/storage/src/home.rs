@@ -23,7 +23,7 @@ pub trait Home: Send + Sync {
     /// Reads a key file. Fails if the permissions would let another user read or replace the file.
     fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError>;
     /// Swaps two directories atomically.
-    fn exchange(&self, one: &str, other: &str) -> io::Result<()>;
+    fn exchange(&self, first: &str, second: &str) -> io::Result<()>;
     /// Deletes a directory and its contents.
     fn remove_all(&self, name: &str) -> io::Result<()>;
 }
@@ -33,14 +33,14 @@ type Opener = fn(&Path) -> Box<dyn Home>;
 static SIMULATED: OnceLock<Opener> = OnceLock::new();
 
 /// Makes the rest of this process use simulated state directories. `cofferd` never calls this.
-pub fn simulate(at: fn(&Path) -> Box<dyn Home>) {
-    SIMULATED.get_or_init(|| at);
+pub fn simulate(opener: fn(&Path) -> Box<dyn Home>) {
+    SIMULATED.get_or_init(|| opener);
 }
 
 /// Returns the state directory at a path.
 pub fn at(state_dir: &Path) -> Box<dyn Home> {
     match SIMULATED.get() {
-        Some(at) => at(state_dir),
+        Some(opener) => opener(state_dir),
         None => Box::new(RealHome(state_dir.to_owned())),
     }
 }
@@ -64,8 +64,8 @@ impl Home for RealHome {
         state_dir::read_closed(&self.0.join(path))
     }
 
-    fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
-        Ok(renameat_with(CWD, self.0.join(one), CWD, self.0.join(other), RenameFlags::EXCHANGE)?)
+    fn exchange(&self, first: &str, second: &str) -> io::Result<()> {
+        Ok(renameat_with(CWD, self.0.join(first), CWD, self.0.join(second), RenameFlags::EXCHANGE)?)
     }
 
     fn remove_all(&self, name: &str) -> io::Result<()> {

@@ -22,10 +22,10 @@ pub fn to_file(credentials: &Credentials, disk_key: &[u8; 32], nonce: [u8; 24]) 
 /// Decrypts and parses the file.
 pub fn parse(disk_key: &[u8; 32], file: &[u8]) -> Result<Credentials, FileError> {
     let body = open_file(NAME, FORM, disk_key, &[], file)?;
-    let content = || FileError::Content { file: NAME, offset: 40 };
-    let [key, chain, roots] = split_parts(&body).ok_or_else(content)?;
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| content());
-    Ok(Credentials { key: Zeroizing::new(key.to_vec()), chain: text(chain)?, roots: text(roots)? })
+    let content_error = || FileError::Content { file: NAME, offset: 40 };
+    let [key, chain, roots] = split_parts(&body).ok_or_else(content_error)?;
+    let to_text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| content_error());
+    Ok(Credentials { key: Zeroizing::new(key.to_vec()), chain: to_text(chain)?, roots: to_text(roots)? })
 }
 
 #[cfg(test)]
@@ -41,13 +41,13 @@ mod tests {
         };
         let file = to_file(&credentials, &[1; 32], [2; 24]);
         coffer_testkit::assert_golden("identity", &file);
-        let read = parse(&[1; 32], &file).ok().unwrap();
-        assert_eq!(read.key.as_slice(), &[1, 2, 3]);
-        assert_eq!((read.chain.as_str(), read.roots.as_str()), ("chain", "roots"));
-        for at in 0..file.len() {
+        let parsed = parse(&[1; 32], &file).ok().unwrap();
+        assert_eq!(parsed.key.as_slice(), &[1, 2, 3]);
+        assert_eq!((parsed.chain.as_str(), parsed.roots.as_str()), ("chain", "roots"));
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 1;
-            assert!(parse(&[1; 32], &altered).is_err(), "byte {at}");
+            altered[offset] ^= 1;
+            assert!(parse(&[1; 32], &altered).is_err(), "byte {offset}");
         }
     }
 }

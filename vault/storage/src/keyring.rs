@@ -73,7 +73,7 @@ impl Keyring {
     /// than the epochs of keys from earlier leaders. Implausibly high epochs are ignored, because
     /// any member can send keys and could otherwise exhaust the range.
     pub fn next_epoch(&self, in_use: Epoch, skip: u16) -> Option<Epoch> {
-        let plausible = self.epochs().filter(|one| one.0.saturating_sub(in_use.0) <= LEAD_MAX);
+        let plausible = self.epochs().filter(|epoch| epoch.0.saturating_sub(in_use.0) <= LEAD_MAX);
         let first = plausible.fold(in_use, Epoch::max).0.checked_add(1 + u32::from(skip))?;
         (first..=u32::MAX).map(Epoch).find(|epoch| self.key(*epoch).is_none())
     }
@@ -81,28 +81,28 @@ impl Keyring {
     /// Returns a copy with a new key for `epoch`, whose bytes `fill` writes in place.
     pub fn with_key(&self, epoch: Epoch, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         let mut keys = self.keys.clone();
-        keys.retain(|(known, _)| *known != epoch);
+        keys.retain(|(key_epoch, _)| *key_epoch != epoch);
         keys.push((epoch, Arc::new(Guarded::filled(KEY_BYTES, fill)?)));
-        keys.sort_by_key(|(known, _)| *known);
+        keys.sort_by_key(|(key_epoch, _)| *key_epoch);
         Ok(Self { keys })
     }
 
     /// Builds a keyring from another manager's keys. Returns `None` if there are none.
     pub fn from_keys(keys: &ExportedKeys) -> Result<Option<Self>, GuardError> {
-        let mut taken = Vec::with_capacity(keys.len());
+        let mut entries = Vec::with_capacity(keys.len());
         for (epoch, key) in keys {
             let guarded = Guarded::filled(KEY_BYTES, |bytes| bytes.copy_from_slice(&**key))?;
-            taken.push((*epoch, Arc::new(guarded)));
+            entries.push((*epoch, Arc::new(guarded)));
         }
-        Ok((!taken.is_empty()).then_some(Self { keys: taken }))
+        Ok((!entries.is_empty()).then_some(Self { keys: entries }))
     }
 
     /// Returns a copy without the keys before `epoch`. The newest key is always kept.
     #[must_use]
     pub fn without_before(&self, epoch: Epoch) -> Self {
         let epoch = epoch.min(self.newest().epoch);
-        let kept = self.keys.iter().filter(|(known, _)| *known >= epoch);
-        Self { keys: kept.map(|(known, key)| (*known, Arc::clone(key))).collect() }
+        let remaining = self.keys.iter().filter(|(key_epoch, _)| *key_epoch >= epoch);
+        Self { keys: remaining.map(|(key_epoch, key)| (*key_epoch, Arc::clone(key))).collect() }
     }
 
     /// Returns all epochs in ascending order.
@@ -114,18 +114,18 @@ impl Keyring {
     /// few managers may have them. If the right key has not arrived yet, returns an older one, and
     /// values sealed with it are rejected.
     pub fn in_use(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> DataKey<'_> {
-        let is_meant = |known: Epoch| known != epoch || self.has((epoch, digest));
-        let known = self.keys.iter().rfind(|(known, _)| *known <= epoch && is_meant(*known));
+        let is_usable = |key_epoch: Epoch| key_epoch != epoch || self.has((epoch, digest));
+        let entry = self.keys.iter().rfind(|(key_epoch, _)| *key_epoch <= epoch && is_usable(*key_epoch));
         let first = || self.keys.first().expect("a keyring is never empty");
-        let (known, key) = known.unwrap_or_else(first);
-        let epoch = if is_meant(*known) { *known } else { INVALID_EPOCH };
+        let (key_epoch, key) = entry.unwrap_or_else(first);
+        let epoch = if is_usable(*key_epoch) { *key_epoch } else { INVALID_EPOCH };
         DataKey { epoch, bytes: exposed(key) }
     }
 
     /// Returns whether the keyring has a key for the epoch that matches the digest.
     pub fn has(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> bool {
-        let own = self.key(epoch).map(digest_of);
-        own.is_some_and(|own| digest.is_none_or(|meant| meant == own))
+        let actual = self.key(epoch).map(digest_of);
+        actual.is_some_and(|actual| digest.is_none_or(|expected| expected == actual))
     }
 
     /// Returns a copy in which `key` replaces the key for `epoch`.
@@ -145,7 +145,7 @@ impl Keyring {
 
     /// Returns the key for an epoch, if it has not been destroyed.
     pub fn key(&self, epoch: Epoch) -> Option<DataKey<'_>> {
-        let (epoch, key) = self.keys.iter().find(|(known, _)| *known == epoch)?;
+        let (epoch, key) = self.keys.iter().find(|(key_epoch, _)| *key_epoch == epoch)?;
         Some(DataKey { epoch: *epoch, bytes: exposed(key) })
     }
 
@@ -173,22 +173,22 @@ impl Keyring {
 
     /// Parses the plaintext file body.
     pub fn from_body(body: &[u8]) -> Result<Self, KeyringError> {
-        let content = FileError::Content { file: NAME, offset: 40 };
+        let content_error = FileError::Content { file: NAME, offset: 40 };
         if body.len() < 4 + ENTRY_BYTES || !(body.len() - 4).is_multiple_of(ENTRY_BYTES) {
-            return Err(content.into());
+            return Err(content_error.into());
         }
         let count = u32::from_le_bytes(array(body, 0));
         let mut keys: Vec<(Epoch, Arc<Guarded>)> = Vec::new();
         for entry in body[4..].chunks_exact(ENTRY_BYTES) {
             let epoch = Epoch(u32::from_le_bytes(array(entry, 0)));
-            if keys.last().is_some_and(|(before, _)| *before >= epoch) {
-                return Err(content.into());
+            if keys.last().is_some_and(|(previous, _)| *previous >= epoch) {
+                return Err(content_error.into());
             }
             let key = Guarded::filled(KEY_BYTES, |key| key.copy_from_slice(&entry[4..]))?;
             keys.push((epoch, Arc::new(key)));
         }
         if u32::try_from(keys.len()).ok() != Some(count) {
-            return Err(content.into());
+            return Err(content_error.into());
         }
         Ok(Self { keys })
     }
@@ -225,13 +225,13 @@ mod tests {
             let keys = epochs.iter().map(|epoch| (Epoch(*epoch), Zeroizing::new([1; KEY_BYTES])));
             Keyring::from_keys(&keys.collect()).unwrap().unwrap()
         };
-        let edge = 1 + LEAD_MAX;
+        let limit = 1 + LEAD_MAX;
         for (epochs, skip, expected) in [
             (&[1][..], 0, 2),
             (&[1], 4, 6),
             (&[1, 9], 0, 10),
             (&[1, u32::MAX], 0, 2),
-            (&[1, edge, edge + 1, edge + 2], 0, edge + 3),
+            (&[1, limit, limit + 1, limit + 2], 0, limit + 3),
         ] {
             assert_eq!(
                 ring(epochs).next_epoch(Epoch(1), skip),
@@ -246,8 +246,8 @@ mod tests {
     fn key_is_not_used_before_its_epoch() {
         let first = Keyring::first(|key| key.fill(1)).unwrap();
         let ring = first.with_key(Epoch(6), |key| key.fill(2)).unwrap();
-        for (in_use, sealing) in [(1, 1), (5, 1), (6, 6), (7, 6)] {
-            assert_eq!(ring.in_use((Epoch(in_use), None)).epoch, Epoch(sealing), "{in_use}");
+        for (in_use, expected) in [(1, 1), (5, 1), (6, 6), (7, 6)] {
+            assert_eq!(ring.in_use((Epoch(in_use), None)).epoch, Epoch(expected), "{in_use}");
         }
         assert_eq!(ring.without_before(Epoch(6)).in_use((Epoch(1), None)).epoch, Epoch(6));
     }
@@ -258,14 +258,14 @@ mod tests {
         let ring = Keyring::first(|key| key.fill(5)).unwrap();
         let file = ring.to_file(&[1; 32], b"here", [2; 24]);
         coffer_testkit::assert_golden("keyring", &file);
-        let read = Keyring::parse(&[1; 32], b"here", &file).ok().unwrap();
-        assert_eq!(read.newest().bytes, &[5; 32]);
-        assert!(read.key(Epoch(1)).is_some());
-        assert!(read.key(Epoch(2)).is_none());
-        for at in 0..file.len() {
+        let parsed = Keyring::parse(&[1; 32], b"here", &file).ok().unwrap();
+        assert_eq!(parsed.newest().bytes, &[5; 32]);
+        assert!(parsed.key(Epoch(1)).is_some());
+        assert!(parsed.key(Epoch(2)).is_none());
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 1;
-            assert!(Keyring::parse(&[1; 32], b"here", &altered).is_err(), "byte {at}");
+            altered[offset] ^= 1;
+            assert!(Keyring::parse(&[1; 32], b"here", &altered).is_err(), "byte {offset}");
         }
         assert!(Keyring::parse(&[1; 32], b"there", &file).is_err());
     }
@@ -276,15 +276,15 @@ mod tests {
         let ring = ring.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         let other = ring.with_replaced(Epoch(6), &[3; KEY_BYTES]).unwrap();
         let digest = |ring: &Keyring| ring.key(Epoch(6)).map(digest_of);
-        let meant = (Epoch(6), digest(&ring));
-        assert!(ring.has(meant) && ring.has((Epoch(6), None)) && !other.has(meant));
-        assert_eq!(ring.in_use(meant).epoch, Epoch(6));
+        let active_key = (Epoch(6), digest(&ring));
+        assert!(ring.has(active_key) && ring.has((Epoch(6), None)) && !other.has(active_key));
+        assert_eq!(ring.in_use(active_key).epoch, Epoch(6));
         // With the wrong key, sealing falls back to an older epoch, which the cluster rejects.
-        assert_eq!(other.in_use(meant).epoch, Epoch(1));
-        assert_eq!(other.without_before(Epoch(6)).in_use(meant).epoch, INVALID_EPOCH);
-        let mended = other.with_replaced(Epoch(6), &[2; KEY_BYTES]).unwrap();
-        assert_eq!(mended.in_use(meant).epoch, Epoch(6));
-        assert_eq!(mended.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(6)]);
+        assert_eq!(other.in_use(active_key).epoch, Epoch(1));
+        assert_eq!(other.without_before(Epoch(6)).in_use(active_key).epoch, INVALID_EPOCH);
+        let repaired = other.with_replaced(Epoch(6), &[2; KEY_BYTES]).unwrap();
+        assert_eq!(repaired.in_use(active_key).epoch, Epoch(6));
+        assert_eq!(repaired.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(6)]);
         let same_key = DataKey { epoch: Epoch(7), bytes: &[2; KEY_BYTES] };
         assert_ne!(Some(digest_of(same_key)), digest(&ring), "the digest covers the epoch");
     }

@@ -41,13 +41,13 @@ impl Keys {
     /// Wraps a keyring that was just read from or written to disk.
     pub fn new(
         ring: Keyring,
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         disk_key: Arc<DiskKey>,
         context: Vec<u8>,
     ) -> Self {
         let ring = RwLock::new(Arc::new(ring));
         let changing = Mutex::new(());
-        Self { ring, changing, folder, disk_key, context }
+        Self { ring, changing, folder: dir, disk_key, context }
     }
 
     /// Returns the current keyring.
@@ -74,9 +74,9 @@ impl Keys {
 
     /// Returns copies of all keys, to send to another manager.
     pub fn export(&self) -> ExportedKeys {
-        let carried = self.copies();
+        let keys = self.copies();
         wipe_stack();
-        carried
+        keys
     }
 
     /// Copies the keys. This function must not be inlined, because each copy passes through the
@@ -96,10 +96,10 @@ impl Keys {
         (epoch, digest): (Epoch, Option<KeyDigest>),
     ) -> Result<bool, KeyChangeError> {
         let _changing = self.changing.lock();
-        let is_meant = |bytes: &&Zeroizing<[u8; KEY_BYTES]>| {
+        let matches_digest = |bytes: &&Zeroizing<[u8; KEY_BYTES]>| {
             digest.is_none_or(|digest| keyring::digest_of(DataKey { epoch, bytes }) == digest)
         };
-        let Some(key) = keys.get(&epoch).filter(is_meant) else { return Ok(false) };
+        let Some(key) = keys.get(&epoch).filter(matches_digest) else { return Ok(false) };
         self.persist(self.ring().with_replaced(epoch, key)?)?;
         Ok(true)
     }
@@ -113,7 +113,7 @@ impl Keys {
         let oldest = ring.epochs().next();
         let mut changed: Option<Keyring> = None;
         for (epoch, key) in keys.iter().filter(|(epoch, _)| Some(**epoch) >= oldest) {
-            if ring.key(*epoch).is_none_or(|own| *epoch > in_use && own.bytes != &**key) {
+            if ring.key(*epoch).is_none_or(|local| *epoch > in_use && local.bytes != &**key) {
                 changed = Some(changed.as_ref().unwrap_or(&ring).with_replaced(*epoch, key)?);
             }
         }
@@ -137,10 +137,10 @@ impl Keys {
     fn persist(&self, ring: Keyring) -> Result<(), KeyChangeError> {
         let file = ring.to_file(self.disk_key.expose(), &self.context, entropy::random());
         #[cfg(debug_assertions)]
-        let is_kept = !planted::on(Bug::EpochLostAtRestart);
+        let should_write = !planted::on(Bug::EpochLostAtRestart);
         #[cfg(not(debug_assertions))]
-        let is_kept = true;
-        if is_kept {
+        let should_write = true;
+        if should_write {
             replace(self.folder.as_ref(), keyring::NAME, &file)?;
         }
         *self.ring.write() = Arc::new(ring);
@@ -157,34 +157,34 @@ mod tests {
     #[test]
     fn other_leaders_key_replaces_conflicting_local_key() {
         let home = coffer_testkit::folder();
-        let folder = RealFolder::open(home.path()).unwrap();
+        let dir = RealFolder::open(home.path()).unwrap();
         let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
-        let own = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
-        let keys = Keys::new(own, Arc::new(folder), Arc::clone(&disk_key), Vec::new());
-        let theirs = ring.with_key(Epoch(2), |key| key.fill(3)).unwrap();
-        let meant = (Epoch(2), Some(keyring::digest_of(theirs.newest())));
-        let carried = |bytes: [u8; 2]| -> ExportedKeys {
+        let local_ring = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
+        let keys = Keys::new(local_ring, Arc::new(dir), Arc::clone(&disk_key), Vec::new());
+        let peer_ring = ring.with_key(Epoch(2), |key| key.fill(3)).unwrap();
+        let active_key = (Epoch(2), Some(keyring::digest_of(peer_ring.newest())));
+        let exported = |bytes: [u8; 2]| -> ExportedKeys {
             let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];
             keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()
         };
-        keys.take(&carried([1, 3]), Epoch(2)).unwrap();
-        assert!(!keys.ring().has(meant), "a key in use is replaced only if the digest matches");
+        keys.take(&exported([1, 3]), Epoch(2)).unwrap();
+        assert!(!keys.ring().has(active_key), "a key in use is replaced only if the digest matches");
         assert!(
-            !keys.import_matching(&carried([1, 2]), meant).unwrap(),
+            !keys.import_matching(&exported([1, 2]), active_key).unwrap(),
             "a peer with the same wrong key cannot help"
         );
-        assert!(keys.import_matching(&carried([1, 3]), meant).unwrap());
-        assert!(keys.ring().has(meant));
+        assert!(keys.import_matching(&exported([1, 3]), active_key).unwrap());
+        assert!(keys.ring().has(active_key));
         let file = std::fs::read(home.path().join(keyring::NAME)).unwrap();
         assert!(
-            Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant),
+            Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(active_key),
             "the key is also on disk"
         );
-        keys.take(&carried([1, 2]), Epoch(1)).unwrap();
-        assert!(!keys.ring().has(meant), "before it is in use, the sender's key wins");
+        keys.take(&exported([1, 2]), Epoch(1)).unwrap();
+        assert!(!keys.ring().has(active_key), "before it is in use, the sender's key wins");
         keys.drop_before(Epoch(2)).unwrap();
-        keys.take(&carried([1, 2]), Epoch(2)).unwrap();
+        keys.take(&exported([1, 2]), Epoch(2)).unwrap();
         assert!(keys.ring().key(Epoch(1)).is_none(), "a destroyed key stays destroyed");
     }
 }

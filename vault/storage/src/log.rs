@@ -51,9 +51,9 @@ pub struct LogLocation {
 
 impl<F: Folder + 'static> From<Arc<F>> for LogLocation {
     /// Stores the mark file next to the segments, for logs that have only one directory.
-    fn from(folder: Arc<F>) -> Self {
-        let folder: Arc<dyn Folder> = folder;
-        Self { mark: MarkFile { folder: Arc::clone(&folder), name: "mark".to_owned() }, folder }
+    fn from(dir: Arc<F>) -> Self {
+        let dir: Arc<dyn Folder> = dir;
+        Self { mark: MarkFile { folder: Arc::clone(&dir), name: "mark".to_owned() }, folder: dir }
     }
 }
 
@@ -73,14 +73,14 @@ impl Default for Options {
 /// `entropy` provides 32 random bytes for each segment. If the disk fails, `fault` is called once
 /// on the writer's thread, and nothing is acknowledged after that.
 pub fn open(
-    place: impl Into<LogLocation>,
+    location: impl Into<LogLocation>,
     key: LogKey,
     options: Options,
     entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     fault: Box<dyn FnOnce(Fault) + Send>,
 ) -> Result<(Recovered, LogWriter), LogError> {
     let pulse = Pulse::default();
-    open_with(place.into(), key, options, WriterHooks { entropy, fault, pulse }, &mut |_, _| {})
+    open_with(location.into(), key, options, WriterHooks { entropy, fault, pulse }, &mut |_, _| {})
 }
 
 /// The writer's external dependencies, other than its directory.
@@ -94,39 +94,39 @@ pub struct WriterHooks {
 /// Like `open`, but passes each entry to `visit` as it is read, so that the entries do not all have
 /// to be in memory at once.
 pub fn open_with(
-    place: LogLocation,
+    location: LogLocation,
     key: LogKey,
     options: Options,
     hooks: WriterHooks,
     visit: EntryVisitor<'_>,
 ) -> Result<(Recovered, LogWriter), LogError> {
     let WriterHooks { mut entropy, fault, pulse } = hooks;
-    let (recovered, tail) = recover::recover(&place, &key, options.keep_bytes, visit)?;
-    let mark = place.mark.renew(&key, tail.last_number, entropy());
-    let mark = mark.map_err(|source| error::io_error("updating", &place.mark.name, source))?;
-    let folder = place.folder;
-    let start = writer::WriterSetup { folder, key, options, entropy, fault, tail, mark, pulse };
-    Ok((recovered, LogWriter::start(start)?))
+    let (recovered, tail) = recover::recover(&location, &key, options.keep_bytes, visit)?;
+    let mark = location.mark.renew(&key, tail.last_number, entropy());
+    let mark = mark.map_err(|source| error::io_error("updating", &location.mark.name, source))?;
+    let dir = location.folder;
+    let setup = writer::WriterSetup { folder: dir, key, options, entropy, fault, tail, mark, pulse };
+    Ok((recovered, LogWriter::start(setup)?))
 }
 
 /// Verifies a whole log without starting a segment, so it is safe while the log is being written.
-/// Returns only the last entry. Checks `is_wanted` at each segment, to allow cancellation.
+/// Returns only the last entry. Checks `should_continue` at each segment, to allow cancellation.
 pub fn verify(
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     key: &LogKey,
-    is_wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Recovered, LogError> {
-    read_all(folder, key, &mut |_, _| {}, is_wanted)
+    read_all(dir, key, &mut |_, _| {}, should_continue)
 }
 
 /// Like `verify`, but also passes every entry to `visit`.
 pub fn read_all(
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     key: &LogKey,
     visit: EntryVisitor<'_>,
-    is_wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Recovered, LogError> {
-    recover::read(folder, key, 0, visit, is_wanted).map(|read| read.recovered)
+    recover::read(dir, key, 0, visit, should_continue).map(|contents| contents.recovered)
 }
 
 #[cfg(test)]

@@ -19,14 +19,14 @@ const ID_BYTES: usize = 25;
 
 /// Encodes and seals the file. The nonce must be random.
 pub fn to_file(
-    remembered: &TrustedManagers,
+    trusted: &TrustedManagers,
     disk_key: &[u8; 32],
     context: &[u8],
     nonce: [u8; 24],
 ) -> Vec<u8> {
     let mut body = Vec::new();
-    put_list(&mut body, &remembered.managers);
-    put_list(&mut body, &remembered.electors);
+    put_list(&mut body, &trusted.managers);
+    put_list(&mut body, &trusted.electors);
     seal_file(FORM, disk_key, nonce, context, &body)
 }
 
@@ -39,13 +39,13 @@ pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
 }
 
 fn put(body: &mut Vec<u8>, manager: &ListedManager) {
-    let short =
+    let to_u8 =
         |length: usize| u8::try_from(length).expect("address lengths and key counts fit in a byte");
     body.extend_from_slice(manager.id.as_str().as_bytes());
     body.extend_from_slice(&manager.raft_id.to_le_bytes());
-    body.push(short(manager.addr.len()));
+    body.push(to_u8(manager.addr.len()));
     body.extend_from_slice(manager.addr.as_bytes());
-    body.push(short(manager.keys.len()));
+    body.push(to_u8(manager.keys.len()));
     manager.keys.iter().for_each(|key| body.extend_from_slice(&key.0));
 }
 
@@ -68,9 +68,9 @@ pub fn parse(
 
 /// Consumes the next `count` bytes.
 fn take<'a>(rest: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
-    let (taken, after) = rest.split_at_checked(count)?;
-    *rest = after;
-    Some(taken)
+    let (bytes, remaining) = rest.split_at_checked(count)?;
+    *rest = remaining;
+    Some(bytes)
 }
 
 fn number(rest: &mut &[u8]) -> Option<usize> {
@@ -106,15 +106,15 @@ mod tests {
             keys: keys.iter().map(|key| KeyPin([*key; 32])).collect(),
         };
         let managers = vec![manager(1, &[1, 2]), manager(2, &[])];
-        let known = TrustedManagers { managers, electors: vec![manager(3, &[3])] };
-        let file = to_file(&known, &[1; 32], b"node", [2; 24]);
+        let trusted = TrustedManagers { managers, electors: vec![manager(3, &[3])] };
+        let file = to_file(&trusted, &[1; 32], b"node", [2; 24]);
         coffer_testkit::assert_golden("managers", &file);
-        assert_eq!(parse(&[1; 32], b"node", &file).as_ref(), Ok(&known));
+        assert_eq!(parse(&[1; 32], b"node", &file).as_ref(), Ok(&trusted));
         parse(&[1; 32], b"another", &file).unwrap_err();
-        for at in 0..file.len() {
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 1;
-            assert!(parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
+            altered[offset] ^= 1;
+            assert!(parse(&[1; 32], b"node", &altered).is_err(), "byte {offset}");
         }
     }
 }

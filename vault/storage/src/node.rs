@@ -44,14 +44,14 @@ impl Membership {
     /// Decrypts and parses the file.
     pub fn parse(disk_key: &[u8; 32], file: &[u8]) -> Result<Self, FileError> {
         let body = open_file(NAME, FORM, disk_key, &[], file)?;
-        let content = || FileError::Content { file: NAME, offset: 40 };
+        let content_error = || FileError::Content { file: NAME, offset: 40 };
         if body.len() != BODY_BYTES {
-            return Err(content());
+            return Err(content_error());
         }
-        let text = |at: usize| std::str::from_utf8(&body[at..at + 25]).map_err(|_| content());
+        let text_at = |offset: usize| std::str::from_utf8(&body[offset..offset + 25]).map_err(|_| content_error());
         Ok(Self {
-            cluster: ClusterId::parse(text(0)?).map_err(|_| content())?,
-            node: NodeId::parse(text(25)?).map_err(|_| content())?,
+            cluster: ClusterId::parse(text_at(0)?).map_err(|_| content_error())?,
+            node: NodeId::parse(text_at(25)?).map_err(|_| content_error())?,
             raft_id: u64::from_le_bytes(array(&body, 50)),
             recovery_epoch: u32::from_le_bytes(array(&body, 58)),
         })
@@ -73,10 +73,10 @@ mod tests {
         let file = membership.to_file(&[1; 32], [2; 24]);
         coffer_testkit::assert_golden("node", &file);
         assert_eq!(Membership::parse(&[1; 32], &file), Ok(membership));
-        for at in 0..file.len() {
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 1;
-            assert!(Membership::parse(&[1; 32], &altered).is_err(), "byte {at}");
+            altered[offset] ^= 1;
+            assert!(Membership::parse(&[1; 32], &altered).is_err(), "byte {offset}");
         }
     }
 }

@@ -26,7 +26,7 @@ impl Pace {
         self.written = self.written.saturating_add(bytes);
         let nanos = self.written.saturating_mul(1_000_000_000) / self.bytes_per_second;
         match Duration::from_nanos(nanos).checked_sub(self.since.elapsed()) {
-            Some(early) => std::thread::sleep(early),
+            Some(delay) => std::thread::sleep(delay),
             None => *self = Self::new(self.bytes_per_second),
         }
     }

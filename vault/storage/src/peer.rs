@@ -71,10 +71,10 @@ impl PeerKeys {
     }
 
     /// Signs `next` with the current key, and then makes it the current key.
-    pub fn switch_to(&mut self, next: PeerKey, own: Membership) -> Result<(), KeyError> {
+    pub fn switch_to(&mut self, next: PeerKey, membership: Membership) -> Result<(), KeyError> {
         let random = entropy::source();
         let old = SigningKey::parse(self.current.expose(), &random)?;
-        let node = (own.cluster.as_str(), own.node.as_str());
+        let node = (membership.cluster.as_str(), membership.node.as_str());
         self.rollovers.push(Rollover::sign(&old, node, KeyDigest::from_bytes(next.pin.0))?);
         self.rollovers.drain(..self.rollovers.len().saturating_sub(ROLLOVERS_MAX));
         (self.current, self.next) = (next, None);
@@ -102,12 +102,12 @@ impl PeerKeys {
     }
 
     fn parse_body(body: &[u8]) -> Option<Self> {
-        let [current, next, signed, index, mut members] = split_parts(body)?;
+        let [current, next, rollover_bytes, index, mut members] = split_parts(body)?;
         let index = u64::from_le_bytes(index.try_into().ok()?);
         Some(Self {
             current: PeerKey::parse(current).ok()?,
             next: (!next.is_empty()).then(|| PeerKey::parse(next)).transpose().ok()?,
-            rollovers: rollovers::parse(signed),
+            rollovers: rollovers::parse(rollover_bytes),
             joined: MemberList { index, members: managers::list(&mut members)? },
         })
     }
@@ -129,24 +129,24 @@ mod tests {
         let node = NodeId::from_entropy([2; 17]);
         let mut keys = PeerKeys::generate().unwrap();
         let first = keys.current.pin();
-        let own = Membership { cluster, node, raft_id: 1, recovery_epoch: 1 };
-        keys.switch_to(PeerKey::generate().unwrap(), own).unwrap();
+        let membership = Membership { cluster, node, raft_id: 1, recovery_epoch: 1 };
+        keys.switch_to(PeerKey::generate().unwrap(), membership).unwrap();
         keys.next = Some(PeerKey::generate().unwrap());
         let member = ListedManager { id: node, raft_id: 1, addr: "a".into(), keys: vec![first] };
         keys.joined = MemberList { index: 7, members: vec![member] };
 
         let file = keys.to_file(&[1; 32], b"node", [2; 24]);
-        let read = PeerKeys::parse(&[1; 32], b"node", &file).ok().unwrap();
+        let parsed = PeerKeys::parse(&[1; 32], b"node", &file).ok().unwrap();
         let pins = |keys: &PeerKeys| (keys.current.pin(), keys.next.as_ref().map(PeerKey::pin));
-        assert_eq!((pins(&read), &read.joined), (pins(&keys), &keys.joined));
-        let [old, new] = [first, read.current.pin()].map(|pin| KeyDigest::from_bytes(pin.0));
+        assert_eq!((pins(&parsed), &parsed.joined), (pins(&keys), &keys.joined));
+        let [old, new] = [first, parsed.current.pin()].map(|pin| KeyDigest::from_bytes(pin.0));
         let names = (cluster.as_str(), node.as_str());
-        assert!(coffer_pki::rollover::follow(&[old], &read.rollovers, names, new));
+        assert!(coffer_pki::rollover::follow(&[old], &parsed.rollovers, names, new));
         assert!(PeerKeys::parse(&[1; 32], b"another node", &file).is_err());
-        for at in 0..file.len() {
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 1;
-            assert!(PeerKeys::parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
+            altered[offset] ^= 1;
+            assert!(PeerKeys::parse(&[1; 32], b"node", &altered).is_err(), "byte {offset}");
         }
     }
 }

@@ -18,17 +18,17 @@ use super::node::Membership;
 pub const NAME: &str = "rollovers";
 
 /// Reads the rollovers. Returns an empty list if the node has never changed its key.
-pub fn read(folder: &dyn Folder) -> Vec<Rollover> {
-    folder.read(NAME).map_or_else(|_| Vec::new(), |file| parse(&file))
+pub fn read(dir: &dyn Folder) -> Vec<Rollover> {
+    dir.read(NAME).map_or_else(|_| Vec::new(), |file| parse(&file))
 }
 
-/// Appends a signature on `next` by the private key `in_use`, unless they are the same key. Call
+/// Appends a signature on `next` by the private key `current`, unless they are the same key. Call
 /// this before `next` is used.
-pub fn append(folder: &dyn Folder, own: Membership, in_use: &[u8], next: &[u8]) -> io::Result<()> {
-    let Some(rollover) = sign(own, in_use, next).map_err(io::Error::other)? else { return Ok(()) };
-    let mut all = read(folder);
-    all.push(rollover);
-    replace(folder, NAME, &to_file(&all[all.len().saturating_sub(ROLLOVERS_MAX)..]))
+pub fn append(dir: &dyn Folder, membership: Membership, current: &[u8], next: &[u8]) -> io::Result<()> {
+    let Some(rollover) = sign(membership, current, next).map_err(io::Error::other)? else { return Ok(()) };
+    let mut rollovers = read(dir);
+    rollovers.push(rollover);
+    replace(dir, NAME, &to_file(&rollovers[rollovers.len().saturating_sub(ROLLOVERS_MAX)..]))
 }
 
 /// Copies the file into the directory for this node's next role.
@@ -36,18 +36,18 @@ pub fn copy(from: &dyn Folder, to: &dyn Folder) -> io::Result<()> {
     replace(to, NAME, &to_file(&read(from)))
 }
 
-fn sign(own: Membership, in_use: &[u8], next: &[u8]) -> Result<Option<Rollover>, KeyError> {
+fn sign(membership: Membership, current: &[u8], next: &[u8]) -> Result<Option<Rollover>, KeyError> {
     let random = entropy::source();
-    let in_use = SigningKey::parse(in_use, &random)?;
+    let current = SigningKey::parse(current, &random)?;
     let next = SigningKey::parse(next, &random)?.public_key().digest();
-    let node = (own.cluster.as_str(), own.node.as_str());
-    (in_use.public_key().digest() != next).then(|| Rollover::sign(&in_use, node, next)).transpose()
+    let node = (membership.cluster.as_str(), membership.node.as_str());
+    (current.public_key().digest() != next).then(|| Rollover::sign(&current, node, next)).transpose()
 }
 
 /// Encodes the file.
 pub fn to_file(rollovers: &[Rollover]) -> Vec<u8> {
-    let parts = rollovers.iter().flat_map(|one| {
-        let bytes = one.encode();
+    let parts = rollovers.iter().flat_map(|rollover| {
+        let bytes = rollover.encode();
         let length = u8::try_from(bytes.len()).expect("keys and signatures are short");
         std::iter::once(length).chain(bytes)
     });
@@ -58,10 +58,10 @@ pub fn to_file(rollovers: &[Rollover]) -> Vec<u8> {
 pub fn parse(file: &[u8]) -> Vec<Rollover> {
     let mut rest = file;
     let rollovers = std::iter::from_fn(|| {
-        let (length, after) = rest.split_first()?;
-        let (one, after) = after.split_at_checked(usize::from(*length))?;
-        rest = after;
-        Some(Rollover::decode(one))
+        let (length, tail) = rest.split_first()?;
+        let (bytes, tail) = tail.split_at_checked(usize::from(*length))?;
+        rest = tail;
+        Some(Rollover::decode(bytes))
     });
     rollovers.flatten().collect()
 }
@@ -78,13 +78,13 @@ mod tests {
         let random = entropy::source();
         let key = KeyDocument::generate(&random).unwrap();
         let key = SigningKey::parse(key.expose(), &random).unwrap();
-        let signed = |n: u8| Rollover::sign(&key, ("c", "n"), KeyDigest::from_bytes([n; 32]));
-        let all = [1, 2, 3].map(|n| signed(n).unwrap());
-        let file = to_file(&all);
-        assert_eq!(parse(&file), all);
-        assert_eq!(parse(&file[..file.len() - 1]), all[..2]);
+        let rollover_to = |n: u8| Rollover::sign(&key, ("c", "n"), KeyDigest::from_bytes([n; 32]));
+        let rollovers = [1, 2, 3].map(|n| rollover_to(n).unwrap());
+        let file = to_file(&rollovers);
+        assert_eq!(parse(&file), rollovers);
+        assert_eq!(parse(&file[..file.len() - 1]), rollovers[..2]);
         let mut altered = file;
         altered[1] = 0;
-        assert_eq!(parse(&altered), all[1..], "an invalid curve point is skipped");
+        assert_eq!(parse(&altered), rollovers[1..], "an invalid curve point is skipped");
     }
 }

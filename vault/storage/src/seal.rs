@@ -65,23 +65,23 @@ pub(super) fn split_parts<const COUNT: usize>(mut body: &[u8]) -> Option<[&[u8];
 
 /// Encrypts a body and returns the complete file contents. The nonce must be random.
 pub(crate) fn seal_file(
-    form: FileFormat,
+    format: FileFormat,
     key: &[u8; 32],
     nonce: [u8; NONCE_BYTES],
     context: &[u8],
     body: &[u8],
 ) -> Vec<u8> {
     let mut file = Vec::with_capacity(HEAD_BYTES + NONCE_BYTES + body.len() + TAG_BYTES);
-    file.extend_from_slice(form.magic);
-    file.extend_from_slice(&form.version.to_le_bytes());
+    file.extend_from_slice(format.magic);
+    file.extend_from_slice(&format.version.to_le_bytes());
     file.extend_from_slice(&[0, 0]);
     let length = u32::try_from(body.len()).expect("these files are a few kilobytes long");
     file.extend_from_slice(&length.to_le_bytes());
-    let data = [file.as_slice(), context].concat();
+    let aad = [file.as_slice(), context].concat();
     file.extend_from_slice(&nonce);
     let start = file.len();
     file.extend_from_slice(body);
-    let tag = encrypt(key, nonce, &data, &mut file[start..]);
+    let tag = encrypt(key, nonce, &aad, &mut file[start..]);
     wipe_stack();
     file.extend_from_slice(&tag);
     file
@@ -90,30 +90,30 @@ pub(crate) fn seal_file(
 /// Encrypts a body in place. This function must not be inlined, because `wipe_stack` cannot wipe
 /// its caller's own frame.
 #[inline(never)]
-fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], data: &[u8], body: &mut [u8]) -> Tag {
+fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], aad: &[u8], body: &mut [u8]) -> Tag {
     XChaCha20Poly1305::new(key.into())
-        .encrypt_inout_detached(&XNonce::from(nonce), data, body.into())
+        .encrypt_inout_detached(&XNonce::from(nonce), aad, body.into())
         .expect("the body is far below the cipher's limit")
 }
 
 /// Decrypts a sealed file. `name` is used in errors.
 pub(crate) fn open_file(
     name: &'static str,
-    form: FileFormat,
+    format: FileFormat,
     key: &[u8; 32],
     context: &[u8],
     file: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, FileError> {
-    let body = checked_body(name, form, file)?;
+    let body = checked_body(name, format, file)?;
     let (head, rest) = file.split_at(HEAD_BYTES);
     let nonce: [u8; NONCE_BYTES] = array(rest, 0);
     let tag: [u8; TAG_BYTES] = array(file, file.len() - TAG_BYTES);
-    let mut opened = Zeroizing::new(body.to_vec());
-    let data = [head, context].concat();
-    let is_open = decrypt(key, nonce, &data, Tag::from(tag), &mut opened);
+    let mut plaintext = Zeroizing::new(body.to_vec());
+    let aad = [head, context].concat();
+    let is_decrypted = decrypt(key, nonce, &aad, Tag::from(tag), &mut plaintext);
     wipe_stack();
-    if is_open {
-        Ok(opened)
+    if is_decrypted {
+        Ok(plaintext)
     } else {
         Err(FileError::DoesNotOpen { file: name, offset: HEAD_BYTES })
     }
@@ -124,44 +124,44 @@ pub(crate) fn open_file(
 fn decrypt(
     key: &[u8; 32],
     nonce: [u8; NONCE_BYTES],
-    data: &[u8],
+    aad: &[u8],
     tag: Tag,
     body: &mut [u8],
 ) -> bool {
     let cipher = XChaCha20Poly1305::new(key.into());
-    cipher.decrypt_inout_detached(&XNonce::from(nonce), data, body.into(), &tag).is_ok()
+    cipher.decrypt_inout_detached(&XNonce::from(nonce), aad, body.into(), &tag).is_ok()
 }
 
 /// Validates the header, and returns the ciphertext between the nonce and the tag.
 fn checked_body<'a>(
     name: &'static str,
-    form: FileFormat,
+    format: FileFormat,
     file: &'a [u8],
 ) -> Result<&'a [u8], FileError> {
-    let frame = HEAD_BYTES + NONCE_BYTES + TAG_BYTES;
-    if file.len() < frame {
+    let overhead = HEAD_BYTES + NONCE_BYTES + TAG_BYTES;
+    if file.len() < overhead {
         return Err(FileError::TooShort { file: name, length: file.len() });
     }
-    if file[..8] != *form.magic {
+    if file[..8] != *format.magic {
         return Err(FileError::OtherMagic { file: name });
     }
-    let found = u16::from_le_bytes(array(file, 8));
-    if found != form.version {
-        return Err(FileError::OtherVersion { file: name, found, known: form.version });
+    let version = u16::from_le_bytes(array(file, 8));
+    if version != format.version {
+        return Err(FileError::OtherVersion { file: name, found: version, known: format.version });
     }
     if file[10..12] != [0, 0] {
         return Err(FileError::Length { file: name, offset: 10 });
     }
     let length = u32::from_le_bytes(array(file, 12));
-    if usize::try_from(length).ok() != Some(file.len() - frame) {
+    if usize::try_from(length).ok() != Some(file.len() - overhead) {
         return Err(FileError::Length { file: name, offset: 12 });
     }
     Ok(&file[HEAD_BYTES + NONCE_BYTES..file.len() - TAG_BYTES])
 }
 
-/// Returns the `N` bytes at `at`. The caller must have checked the length.
-pub fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes.get(at..at + N).and_then(|part| part.try_into().ok()).expect("the length was checked")
+/// Returns the `N` bytes at `offset`. The caller must have checked the length.
+pub fn array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    bytes.get(offset..offset + N).and_then(|part| part.try_into().ok()).expect("the length was checked")
 }
 
 #[cfg(test)]
@@ -180,11 +180,11 @@ mod tests {
         let file = seal_file(FORM, &[1; 32], [2; 24], b"here", b"some body");
         coffer_testkit::assert_golden("sealed-file", &file);
         assert_eq!(open(&file).unwrap(), b"some body");
-        for at in 0..file.len() {
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 0x10;
-            assert!(open(&altered).unwrap_err().to_string().starts_with("test: "), "byte {at}");
-            assert!(open(&file[..at]).is_err(), "truncated at {at}");
+            altered[offset] ^= 0x10;
+            assert!(open(&altered).unwrap_err().to_string().starts_with("test: "), "byte {offset}");
+            assert!(open(&file[..offset]).is_err(), "truncated at {offset}");
         }
         assert!(open(&[file.as_slice(), &[0]].concat()).is_err(), "a trailing byte is rejected");
     }
@@ -192,8 +192,8 @@ mod tests {
     #[test]
     fn wrong_key_or_context_is_rejected() {
         let file = seal_file(FORM, &[1; 32], [2; 24], b"here", b"some body");
-        let refused = Err(FileError::DoesNotOpen { file: "test", offset: HEAD_BYTES });
-        assert_eq!(open_file("test", FORM, &[2; 32], b"here", &file), refused);
-        assert_eq!(open_file("test", FORM, &[1; 32], b"there", &file), refused);
+        let expected = Err(FileError::DoesNotOpen { file: "test", offset: HEAD_BYTES });
+        assert_eq!(open_file("test", FORM, &[2; 32], b"here", &file), expected);
+        assert_eq!(open_file("test", FORM, &[1; 32], b"there", &file), expected);
     }
 }

@@ -104,18 +104,18 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     /// Creates a temporary snapshot file and writes its header. The salt must be random.
     pub fn create(
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         name: &str,
         key: DataKey<'_>,
         cluster: ClusterId,
         salt: [u8; 32],
     ) -> io::Result<Self> {
-        let draft = format!("{name}.new");
-        match folder.remove(&draft) {
+        let temp_name = format!("{name}.new");
+        match dir.remove(&temp_name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) | Ok(()) => {}
         }
-        let file = folder.create(&draft)?;
+        let file = dir.create(&temp_name)?;
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
         head[8..10].copy_from_slice(&VERSION.to_le_bytes());
@@ -129,7 +129,7 @@ impl SnapshotWriter {
         let piece = 0;
         let buffer = Vec::new();
         let flushed = 0;
-        let mut writer = Self { folder, name, file, sealing, offset, piece, buffer, flushed, pace };
+        let mut writer = Self { folder: dir, name, file, sealing, offset, piece, buffer, flushed, pace };
         writer.start_piece();
         Ok(writer)
     }
@@ -178,26 +178,26 @@ impl SnapshotWriter {
     }
 }
 
-/// Decrypts a snapshot and passes its records to `record`, in order. `name` is used in errors.
+/// Decrypts a snapshot and passes its records to `visit`, in order. `name` is used in errors.
 pub fn read_records(
     name: &str,
     bytes: impl Read,
     keyring: &Keyring,
     cluster: ClusterId,
-    mut record: impl FnMut(&[u8]) -> Option<()>,
+    mut visit: impl FnMut(&[u8]) -> Option<()>,
 ) -> Result<(), SnapshotError> {
     let file = || name.to_owned();
     let mut source = Source { bytes: io::BufReader::with_capacity(READ_BYTES, bytes), offset: 0 };
-    let io = |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
+    let io_error = |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
     let mut head = Vec::new();
-    let is_whole = source.take(HEAD_BYTES, &mut head).map_err(io(0))?;
-    if !is_whole || head[..8] != *MAGIC {
+    let is_complete = source.take(HEAD_BYTES, &mut head).map_err(io_error(0))?;
+    if !is_complete || head[..8] != *MAGIC {
         return Err(SnapshotError::NotASnapshot { file: file() });
     }
     let head: [u8; HEAD_BYTES] = array(&head, 0);
-    let found = u16::from_le_bytes(array(&head, 8));
-    if found != VERSION {
-        return Err(SnapshotError::Version { file: file(), found });
+    let version = u16::from_le_bytes(array(&head, 8));
+    if version != VERSION {
+        return Err(SnapshotError::Version { file: file(), found: version });
     }
     let epoch = u32::from_le_bytes(array(&head, 12));
     let key = keyring.key(Epoch(epoch));
@@ -207,16 +207,16 @@ pub fn read_records(
     for piece in 0.. {
         let offset = source.offset;
         let damaged = || SnapshotError::Damaged { file: file(), offset };
-        let opened = open_piece(&sealing, piece, &mut source, &mut body).map_err(io(offset))?;
+        let opened = open_piece(&sealing, piece, &mut source, &mut body).map_err(io_error(offset))?;
         let is_last = opened.ok_or_else(damaged)?;
-        split_records(&body, &mut record).ok_or_else(damaged)?;
+        split_records(&body, &mut visit).ok_or_else(damaged)?;
         if is_last {
             break;
         }
     }
     let offset = source.offset;
     let mut rest = Vec::new();
-    if source.take(1, &mut rest).map_err(io(offset))? {
+    if source.take(1, &mut rest).map_err(io_error(offset))? {
         return Err(SnapshotError::Damaged { file: file(), offset });
     }
     Ok(())
@@ -231,11 +231,11 @@ struct Source<R> {
 impl<R: Read> Source<R> {
     /// Reads `count` bytes, and returns `false` if there are fewer. Memory is only allocated for
     /// bytes that exist.
-    fn take(&mut self, count: usize, into: &mut Vec<u8>) -> io::Result<bool> {
-        into.clear();
-        let read = self.bytes.by_ref().take(as_u64(count)).read_to_end(into)?;
-        self.offset += as_u64(read);
-        Ok(read == count)
+    fn take(&mut self, count: usize, buffer: &mut Vec<u8>) -> io::Result<bool> {
+        buffer.clear();
+        let n = self.bytes.by_ref().take(as_u64(count)).read_to_end(buffer)?;
+        self.offset += as_u64(n);
+        Ok(n == count)
     }
 }
 
@@ -251,15 +251,15 @@ fn open_piece(
     }
     let head: [u8; PIECE_HEAD] = array(body, 0);
     let length = usize::try_from(u32::from_le_bytes(array(&head, 0))).ok();
-    let Some(sealed) = length.and_then(|length| length.checked_add(TAG)) else { return Ok(None) };
-    if !source.take(sealed, body)? {
+    let Some(sealed_len) = length.and_then(|length| length.checked_add(TAG)) else { return Ok(None) };
+    if !source.take(sealed_len, body)? {
         return Ok(None);
     }
     let aad = sealing.associated(piece, &head);
     if sealing.key.open_in_place(Sealing::nonce(piece), aad, body).is_err() {
         return Ok(None);
     }
-    body.truncate(sealed - TAG);
+    body.truncate(sealed_len - TAG);
     Ok(match head[4] {
         0 => Some(false),
         1 => Some(true),
@@ -267,12 +267,12 @@ fn open_piece(
     })
 }
 
-fn split_records(mut body: &[u8], record: &mut impl FnMut(&[u8]) -> Option<()>) -> Option<()> {
+fn split_records(mut body: &[u8], visit: &mut impl FnMut(&[u8]) -> Option<()>) -> Option<()> {
     while !body.is_empty() {
         let (length, rest) = body.split_first_chunk::<4>()?;
         let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (one, rest) = rest.split_at_checked(length)?;
-        record(one)?;
+        let (record, rest) = rest.split_at_checked(length)?;
+        visit(record)?;
         body = rest;
     }
     Some(())
@@ -296,26 +296,26 @@ mod tests {
     }
 
     fn file_of(records: &[Vec<u8>]) -> Vec<u8> {
-        let path = coffer_testkit::folder();
-        let folder: Arc<dyn Folder> = Arc::new(RealFolder::open(path.path()).unwrap());
+        let temp = coffer_testkit::folder();
+        let dir: Arc<dyn Folder> = Arc::new(RealFolder::open(temp.path()).unwrap());
         let ring = keyring();
         let mut writer =
-            SnapshotWriter::create(Arc::clone(&folder), "s", ring.newest(), cluster(1), [4; 32])
+            SnapshotWriter::create(Arc::clone(&dir), "s", ring.newest(), cluster(1), [4; 32])
                 .unwrap();
         for record in records {
             writer.push(record).unwrap();
         }
         writer.finish().unwrap();
-        folder.read("s").unwrap()
+        dir.read("s").unwrap()
     }
 
-    fn read(bytes: &[u8], from: ClusterId) -> Result<Vec<Vec<u8>>, SnapshotError> {
+    fn read(bytes: &[u8], cluster_id: ClusterId) -> Result<Vec<Vec<u8>>, SnapshotError> {
         let mut records = vec![];
-        let keep = |record: &[u8]| {
+        let collect = |record: &[u8]| {
             records.push(record.to_vec());
             Some(())
         };
-        read_records("s", bytes, &keyring(), from, keep)?;
+        read_records("s", bytes, &keyring(), cluster_id, collect)?;
         Ok(records)
     }
 
@@ -332,12 +332,12 @@ mod tests {
     fn flipped_missing_or_added_byte_is_rejected() {
         let bytes = file_of(&[b"one".to_vec(), b"two".to_vec()]);
         coffer_testkit::assert_golden("snapshot", &bytes);
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut altered = bytes.clone();
-            altered[at] ^= 1;
-            let refused = read(&altered, cluster(1)).unwrap_err();
-            assert!(refused.to_string().starts_with("s: offset "), "byte {at}: {refused}");
-            assert!(read(&bytes[..at], cluster(1)).is_err(), "truncated at {at}");
+            altered[offset] ^= 1;
+            let error = read(&altered, cluster(1)).unwrap_err();
+            assert!(error.to_string().starts_with("s: offset "), "byte {offset}: {error}");
+            assert!(read(&bytes[..offset], cluster(1)).is_err(), "truncated at {offset}");
         }
         let longer = [bytes.as_slice(), &[0]].concat();
         assert!(matches!(read(&longer, cluster(1)), Err(SnapshotError::Damaged { .. })));
@@ -347,12 +347,12 @@ mod tests {
     #[test]
     fn reordered_pieces_are_rejected() {
         let bytes = file_of(&(0..4_u8).map(|n| vec![n; 140_000]).collect::<Vec<_>>());
-        let piece = PIECE_HEAD + 4 + 140_000 + TAG;
+        let piece_len = PIECE_HEAD + 4 + 140_000 + TAG;
         let first = HEAD_BYTES;
-        let second = HEAD_BYTES + piece;
+        let second = HEAD_BYTES + piece_len;
         let mut swapped = bytes.clone();
-        swapped[first..second].copy_from_slice(&bytes[second..second + piece]);
-        swapped[second..second + piece].copy_from_slice(&bytes[first..second]);
+        swapped[first..second].copy_from_slice(&bytes[second..second + piece_len]);
+        swapped[second..second + piece_len].copy_from_slice(&bytes[first..second]);
         assert!(matches!(read(&swapped, cluster(1)), Err(SnapshotError::Damaged { .. })));
     }
 }

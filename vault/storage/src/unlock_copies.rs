@@ -13,20 +13,20 @@ pub fn name(version: u32) -> String {
 }
 
 /// Lists the names of all copies, including partly written ones.
-pub fn list(folder: &dyn Folder) -> io::Result<Vec<String>> {
-    Ok(folder.names()?.into_iter().filter(|name| name.starts_with(PREFIX)).collect())
+pub fn list(dir: &dyn Folder) -> io::Result<Vec<String>> {
+    Ok(dir.names()?.into_iter().filter(|name| name.starts_with(PREFIX)).collect())
 }
 
 /// Removes all copies except those of the `kept` versions, which a concurrent write may be
 /// creating.
-pub fn retain(folder: &dyn Folder, kept: &[u32]) -> io::Result<()> {
-    for found in list(folder)? {
-        if !kept.iter().any(|version| name(*version) == found.trim_end_matches(".new")) {
+pub fn retain(dir: &dyn Folder, kept: &[u32]) -> io::Result<()> {
+    for file_name in list(dir)? {
+        if !kept.iter().any(|version| name(*version) == file_name.trim_end_matches(".new")) {
             // If the previous daemon was killed right after it replaced `disk.key`, a power loss
             // could still bring back the file that needs this copy.
-            folder.flush()?;
-            folder.remove(&found)?;
-            folder.flush()?;
+            dir.flush()?;
+            dir.remove(&file_name)?;
+            dir.flush()?;
         }
     }
     Ok(())

@@ -103,27 +103,27 @@ pub struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Starts monitoring the writers, each labeled with the name of its log. `lost` is called at
+    /// Starts monitoring the writers, each labeled with the name of its log. `on_lost` is called at
     /// most once, when an operation exceeds the `lost_after` timeout.
     pub fn start(
         writers: Vec<(&'static str, Pulse)>,
         timeouts: DiskTimeouts,
-        lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
+        on_lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
     ) -> std::io::Result<Self> {
         let (state_sender, state) = watch::channel(DiskState::Responsive);
         let (stop, stopped) = mpsc::channel();
-        let watching =
-            Monitor { writers: writers.clone(), timeouts, state_sender, lost: Some(lost) };
+        let monitor =
+            Monitor { writers: writers.clone(), timeouts, state_sender, lost: Some(on_lost) };
         let hangs_after = timeouts.hangs_after;
-        let every = hangs_after / CHECKS_PER_TIMEOUT;
+        let interval = hangs_after / CHECKS_PER_TIMEOUT;
         if simulation::simulation().is_some() {
-            tokio::spawn(watch_simulated(watching, every, stopped));
+            tokio::spawn(watch_simulated(monitor, interval, stopped));
             return Ok(Self { state, stop: Some(stop), thread: None, writers, hangs_after });
         }
-        let mut watching = watching;
+        let mut monitor = monitor;
         let run = move || {
-            while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
-                watching.check();
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                monitor.check();
             }
         };
         let thread = std::thread::Builder::new().name("disk-watch".into()).spawn(run)?;
@@ -163,10 +163,10 @@ impl Drop for DiskWatch {
 }
 
 /// Runs the monitor as an async task, for the single-threaded simulation.
-async fn watch_simulated(mut watching: Monitor, every: Duration, stopped: Receiver<()>) {
+async fn watch_simulated(mut monitor: Monitor, interval: Duration, stopped: Receiver<()>) {
     while stopped.try_recv() == Err(TryRecvError::Empty) {
-        sleep(every).await;
-        watching.check();
+        sleep(interval).await;
+        monitor.check();
     }
 }
 
@@ -181,8 +181,8 @@ impl Monitor {
     fn check(&mut self) {
         let busy = self.writers.iter().filter_map(|(name, pulse)| Some((pulse.since()?, *name)));
         let Some((since, name)) = busy.min() else { return self.mark_responsive() };
-        let took = since.elapsed();
-        if took < self.timeouts.hangs_after {
+        let elapsed = since.elapsed();
+        if elapsed < self.timeouts.hangs_after {
             return self.mark_responsive();
         }
         let state = DiskState::Hangs { since };
@@ -190,20 +190,20 @@ impl Monitor {
             tracing::warn!(
                 files = name,
                 "the disk has not responded for {} ms: new writes are rejected until it does",
-                took.as_millis()
+                elapsed.as_millis()
             );
         }
-        if took >= self.timeouts.lost_after
-            && let Some(lost) = self.lost.take()
+        if elapsed >= self.timeouts.lost_after
+            && let Some(on_lost) = self.lost.take()
         {
-            lost(name, took);
+            on_lost(name, elapsed);
         }
     }
 
     fn mark_responsive(&self) {
         if let DiskState::Hangs { since } = self.state_sender.send_replace(DiskState::Responsive) {
-            let took = since.elapsed();
-            tracing::warn!("the disk is responding again, after at most {} ms", took.as_millis());
+            let elapsed = since.elapsed();
+            tracing::warn!("the disk is responding again, after at most {} ms", elapsed.as_millis());
         }
     }
 }

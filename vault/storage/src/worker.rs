@@ -46,16 +46,16 @@ impl WorkerAddresses {
     }
 
     fn read(body: &[u8]) -> Option<Self> {
-        let (own, rest) = text(body)?;
+        let (local_addr, rest) = text(body)?;
         let (count, mut rest) = rest.split_first_chunk::<2>()?;
         let mut managers = Vec::new();
         for _ in 0..u16::from_le_bytes(*count) {
-            let (node_id, after) = text(rest)?;
-            let (addr, after) = text(after)?;
+            let (node_id, tail) = text(rest)?;
+            let (addr, tail) = text(tail)?;
             managers.push(Peer { node_id, addr });
-            rest = after;
+            rest = tail;
         }
-        rest.is_empty().then_some(Self { own, managers })
+        rest.is_empty().then_some(Self { own: local_addr, managers })
     }
 }
 
@@ -78,15 +78,15 @@ mod tests {
     #[test]
     fn worker_file_round_trips_and_rejects_corruption() {
         let manager = Peer { node_id: "n".into(), addr: "192.0.2.1:2377".into() };
-        let known = WorkerAddresses { own: "192.0.2.9:2377".into(), managers: vec![manager] };
-        let file = known.to_file(&[1; 32], b"node", [2; 24]);
+        let addresses = WorkerAddresses { own: "192.0.2.9:2377".into(), managers: vec![manager] };
+        let file = addresses.to_file(&[1; 32], b"node", [2; 24]);
         coffer_testkit::assert_golden("worker", &file);
-        assert_eq!(WorkerAddresses::parse(&[1; 32], b"node", &file).as_ref(), Ok(&known));
+        assert_eq!(WorkerAddresses::parse(&[1; 32], b"node", &file).as_ref(), Ok(&addresses));
         WorkerAddresses::parse(&[1; 32], b"another", &file).unwrap_err();
-        for at in 0..file.len() {
+        for offset in 0..file.len() {
             let mut altered = file.clone();
-            altered[at] ^= 1;
-            assert!(WorkerAddresses::parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
+            altered[offset] ^= 1;
+            assert!(WorkerAddresses::parse(&[1; 32], b"node", &altered).is_err(), "byte {offset}");
         }
     }
 }

@@ -18,32 +18,32 @@ const ALPN: &[u8] = b"http/1.1";
 
 /// Builds a client that trusts certificates issued by `root` for the server's name. It presents
 /// this node's certificate, if there is one yet.
-pub fn to_authority(root: &str, own: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
+pub fn to_authority(root: &str, tls: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
     let mut roots = RootCertStore::empty();
     for root in certificates(root)? {
         roots.add(root).map_err(|_| TlsError::Roots)?;
     }
-    client(roots, own)
+    client(roots, tls)
 }
 
 /// Builds a client that trusts `ca`, or the system's roots by default. It presents no certificate.
 pub fn to_issuer(ca: Option<&str>) -> Result<Arc<ClientConfig>, TlsError> {
-    let system = || SYSTEM_BUNDLES.into_iter().find_map(|file| fs::read(file).ok());
-    let pem = ca.map(|ca| ca.as_bytes().to_vec()).or_else(system).unwrap_or_default();
+    let system_roots = || SYSTEM_BUNDLES.into_iter().find_map(|file| fs::read(file).ok());
+    let pem = ca.map(|ca| ca.as_bytes().to_vec()).or_else(system_roots).unwrap_or_default();
     let mut roots = RootCertStore::empty();
     let (usable, _) =
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
     if usable == 0 { Err(TlsError::Roots) } else { client(roots, None) }
 }
 
-fn client(roots: RootCertStore, own: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
+fn client(roots: RootCertStore, tls: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
     let client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots);
-    let mut client = match own {
-        Some(own) => {
-            let proof = Arc::clone(&own.client().client_auth_cert_resolver);
-            client.with_client_cert_resolver(proof)
+    let mut client = match tls {
+        Some(tls) => {
+            let resolver = Arc::clone(&tls.client().client_auth_cert_resolver);
+            client.with_client_cert_resolver(resolver)
         }
         None => client.with_no_client_auth(),
     };

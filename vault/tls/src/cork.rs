@@ -31,8 +31,8 @@ pub struct Corked<S> {
 
 impl<S> Corked<S> {
     pub fn new(stream: S) -> Self {
-        let held = Vec::new();
-        Self { stream, held, sent: 0, run: 0, put_off: None, is_new: false, is_open: false }
+        let buffer = Vec::new();
+        Self { stream, held: buffer, sent: 0, run: 0, put_off: None, is_new: false, is_open: false }
     }
 
     /// Stops deferring flushes, for protocols that do not flush a second time.
@@ -52,7 +52,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             let rest = &self.held[self.sent..];
             match ready!(Pin::new(&mut self.stream).poll_write(context, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                more => self.sent += more,
+                n => self.sent += n,
             }
         }
         self.held = Vec::new();
@@ -139,59 +139,59 @@ mod tests {
         }
     }
 
-    /// Returns both ends of a pipe with a capacity of `room` bytes.
-    fn corked(room: usize) -> (Corked<DuplexStream>, DuplexStream) {
-        let (one, other) = tokio::io::duplex(room);
-        (Corked::new(one), other)
+    /// Returns both ends of a pipe that holds `capacity` bytes.
+    fn corked(capacity: usize) -> (Corked<DuplexStream>, DuplexStream) {
+        let (local, remote) = tokio::io::duplex(capacity);
+        (Corked::new(local), remote)
     }
 
     /// Writes `count` bytes and flushes, as a task does in one poll.
     fn write_and_flush(stream: &mut Corked<DuplexStream>, context: &mut Context<'_>, count: usize) {
         let mut stream = Pin::new(stream);
         let written = stream.as_mut().poll_write(context, &vec![1; count]);
-        assert!(matches!(written, Poll::Ready(Ok(all)) if all == count));
+        assert!(matches!(written, Poll::Ready(Ok(n)) if n == count));
         assert!(stream.as_mut().poll_flush(context).is_ready());
     }
 
     /// Simulates the start of a poll, with nothing to read.
     fn run(stream: &mut Corked<DuplexStream>, context: &mut Context<'_>) {
         let mut buffer = [0; 10];
-        let read = Pin::new(stream).poll_read(context, &mut ReadBuf::new(&mut buffer));
-        assert!(read.is_pending());
+        let poll = Pin::new(stream).poll_read(context, &mut ReadBuf::new(&mut buffer));
+        assert!(poll.is_pending());
     }
 
     /// Returns the number of bytes that have arrived at the other end.
-    fn received(other: &mut DuplexStream, context: &mut Context<'_>) -> usize {
+    fn received(remote: &mut DuplexStream, context: &mut Context<'_>) -> usize {
         let mut buffer = [0; 1 << 10];
         let mut buffer = ReadBuf::new(&mut buffer);
-        match Pin::new(other).poll_read(context, &mut buffer) {
-            Poll::Ready(read) => read.map(|()| buffer.filled().len()).unwrap(),
+        match Pin::new(remote).poll_read(context, &mut buffer) {
+            Poll::Ready(result) => result.map(|()| buffer.filled().len()).unwrap(),
             Poll::Pending => 0,
         }
     }
 
     #[test]
     fn flushes_are_deferred_until_the_next_poll() {
-        let (mut stream, mut other) = corked(1 << 20);
-        let asked = Arc::new(WakeFlag::default());
-        let waker = Waker::from(Arc::clone(&asked));
+        let (mut stream, mut remote) = corked(1 << 20);
+        let woken = Arc::new(WakeFlag::default());
+        let waker = Waker::from(Arc::clone(&woken));
         let context = &mut Context::from_waker(&waker);
         run(&mut stream, context);
         (0..3).for_each(|_| write_and_flush(&mut stream, context, 100));
-        assert_eq!(received(&mut other, context), 0);
-        assert!(asked.0.load(Ordering::Relaxed), "the task is woken even without other events");
+        assert_eq!(received(&mut remote, context), 0);
+        assert!(woken.0.load(Ordering::Relaxed), "the task is woken even without other events");
         run(&mut stream, context);
         write_and_flush(&mut stream, context, 100);
-        assert_eq!(received(&mut other, context), 400, "the data from both polls arrives");
+        assert_eq!(received(&mut remote, context), 400, "the data from both polls arrives");
     }
 
     #[test]
     fn flush_without_new_data_sends_the_buffer() {
-        let (mut stream, mut other) = corked(1 << 20);
+        let (mut stream, mut remote) = corked(1 << 20);
         let context = &mut Context::from_waker(Waker::noop());
         write_and_flush(&mut stream, context, 100);
         assert!(Pin::new(&mut stream).poll_flush(context).is_ready());
-        assert_eq!(received(&mut other, context), 100);
+        assert_eq!(received(&mut remote, context), 100);
     }
 
     /// Sends the data in chunks of the given sizes.
@@ -206,14 +206,14 @@ mod tests {
 
     #[tokio::test]
     async fn data_arrives_in_order_under_backpressure() {
-        let (mut stream, mut other) = corked(1_000);
+        let (mut stream, mut remote) = corked(1_000);
         let sizes = [1, 10, 999, 5_000, HELD_BYTES_MAX, 3 * HELD_BYTES_MAX + 1, 0, 2];
-        let all: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
-        let sent = all.clone();
-        let sending = tokio::spawn(async move { send(&mut stream, &sent, &sizes).await });
+        let expected: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
+        let payload = expected.clone();
+        let sender = tokio::spawn(async move { send(&mut stream, &payload, &sizes).await });
         let mut received = Vec::new();
-        other.read_to_end(&mut received).await.unwrap();
-        sending.await.unwrap();
-        assert_eq!(received, all);
+        remote.read_to_end(&mut received).await.unwrap();
+        sender.await.unwrap();
+        assert_eq!(received, expected);
     }
 }

@@ -39,15 +39,15 @@ impl DialBackoff {
         self: Arc<Self>,
         dialing: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let failed = self.0.lock().take();
-        if let Some(failed) = failed {
-            sleep_until(failed + Duration::from_millis(DIAL_PAUSE_MS)).await;
+        let failed_at = self.0.lock().take();
+        if let Some(failed_at) = failed_at {
+            sleep_until(failed_at + Duration::from_millis(DIAL_PAUSE_MS)).await;
         }
-        let dialled = dialing.await;
-        if dialled.is_err() {
+        let result = dialing.await;
+        if result.is_err() {
             *self.0.lock() = Some(Instant::now());
         }
-        dialled
+        result
     }
 }
 
@@ -118,8 +118,8 @@ pub struct PresentedChain {
 impl PresentedChain {
     fn of(stream: &Connected) -> io::Result<Self> {
         let chain = stream.get_ref().get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-        let own = chain.first().map_or(&[][..], |own| own.as_ref());
-        Ok(Self { claim: Claim::of(own).map_err(io::Error::other)?, chain })
+        let leaf = chain.first().map_or(&[][..], |leaf| leaf.as_ref());
+        Ok(Self { claim: Claim::of(leaf).map_err(io::Error::other)?, chain })
     }
 }
 
@@ -131,15 +131,15 @@ pub async fn dial_with_chain(
     name: &str,
 ) -> io::Result<(Channel, PresentedChain)> {
     let stream = connect(config, addr.to_owned(), name.to_owned()).await?;
-    let shown = PresentedChain::of(&stream)?;
-    Ok((single_channel(stream).await?, shown))
+    let chain = PresentedChain::of(&stream)?;
+    Ok((single_channel(stream).await?, chain))
 }
 
 /// Returns a channel that never reconnects, because another connection may reach another node.
 pub(super) async fn single_channel(stream: Connected) -> io::Result<Channel> {
-    let once = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
+    let slot = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
     let connector = tower::service_fn(move |_| {
-        let stream = once.lock().take();
+        let stream = slot.lock().take();
         std::future::ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
     });
     endpoint().connect_with_connector(connector).await.map_err(io::Error::other)
@@ -150,28 +150,28 @@ pub(super) async fn connect(
     addr: String,
     name: String,
 ) -> io::Result<Connected> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
+    let timeout_error = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
     let addr: SocketAddr = addr.parse().map_err(io::Error::other)?;
     let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(addr));
-    let stream = dialing.await.map_err(late)??;
+    let stream = dialing.await.map_err(timeout_error)??;
     stream.set_nodelay()?;
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
-    let shaking = TlsConnector::from(config).connect(name, stream);
-    let shaken = timeout(Duration::from_millis(HANDSHAKE_MS_MAX), shaking).await.map_err(late)?;
-    shaken.map(Corked::new)
+    let handshake = TlsConnector::from(config).connect(name, stream);
+    let result = timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await.map_err(timeout_error)?;
+    result.map(Corked::new)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Makes `times` failing connection attempts, and returns the elapsed time.
-    async fn fail_dials(pace: &Arc<DialBackoff>, times: usize) -> Duration {
+    /// Makes `attempts` failing connection attempts, and returns the elapsed time.
+    async fn fail_dials(backoff: &Arc<DialBackoff>, attempts: usize) -> Duration {
         let start = Instant::now();
-        for _ in 0..times {
+        for _ in 0..attempts {
             let refused = async { Err::<(), _>(io::ErrorKind::ConnectionRefused.into()) };
             let error =
-                Arc::clone(pace).dial(refused).await.expect_err("the connection is refused");
+                Arc::clone(backoff).dial(refused).await.expect_err("the connection is refused");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         }
         start.elapsed()
@@ -179,17 +179,17 @@ mod tests {
 
     #[tokio::test]
     async fn failed_dial_delays_the_next_attempt() {
-        let pace = Arc::<DialBackoff>::default();
+        let backoff = Arc::<DialBackoff>::default();
         let pause = Duration::from_millis(DIAL_PAUSE_MS);
-        let took = fail_dials(&pace, 6).await;
-        assert!(took >= 5 * pause, "{took:?}");
+        let elapsed = fail_dials(&backoff, 6).await;
+        assert!(elapsed >= 5 * pause, "{elapsed:?}");
     }
 
     #[tokio::test]
     async fn successful_dial_clears_the_backoff() {
-        let pace = Arc::<DialBackoff>::default();
-        fail_dials(&pace, 1).await;
-        Arc::clone(&pace).dial(async { Ok(()) }).await.expect("the connection succeeds");
-        assert!(pace.0.lock().is_none(), "the backoff is cleared");
+        let backoff = Arc::<DialBackoff>::default();
+        fail_dials(&backoff, 1).await;
+        Arc::clone(&backoff).dial(async { Ok(()) }).await.expect("the connection succeeds");
+        assert!(backoff.0.lock().is_none(), "the backoff is cleared");
     }
 }

@@ -66,10 +66,10 @@ struct Directory {
 struct RuntimeExecutor(Option<Handle>);
 
 impl<F: Future<Output: Send + 'static> + Send + 'static> Executor<F> for RuntimeExecutor {
-    fn execute(&self, work: F) {
+    fn execute(&self, future: F) {
         match &self.0 {
-            Some(runtime) => drop(runtime.spawn(work)),
-            None => drop(tokio::spawn(work)),
+            Some(runtime) => drop(runtime.spawn(future)),
+            None => drop(tokio::spawn(future)),
         }
     }
 }
@@ -183,12 +183,12 @@ impl Dialer {
             let tls = self.tls.clone();
             let directory = Arc::downgrade(&self.directory);
             let node_id = node_id.to_owned();
-            let pace = Arc::new(DialBackoff::default());
+            let backoff = Arc::new(DialBackoff::default());
             let endpoint = endpoint().executor(self.runtime.clone());
             endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
                 let client = tls.as_ref().and_then(|tls| tls.peer_client());
                 let connecting = connect_peer(client, Weak::clone(&directory), node_id.clone());
-                Arc::clone(&pace).dial(connecting)
+                Arc::clone(&backoff).dial(connecting)
             }))
         });
         channel.clone()

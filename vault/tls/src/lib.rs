@@ -115,8 +115,8 @@ impl Tls {
         if hello.server_name() == Some(PEER_LINK) {
             return self.peer.read().as_ref().map(|peer| Arc::clone(&peer.server));
         }
-        let returns = hello.alpn().is_some_and(|mut all| all.any(|one| one == ALPN_RETURN));
-        Some(if returns { self.current().returning_server } else { self.server() })
+        let is_returning = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_RETURN));
+        Some(if is_returning { self.current().returning_server } else { self.server() })
     }
 
     /// Returns the configuration for an outgoing connection.
@@ -175,8 +175,8 @@ impl TlsConfigs {
     fn new(credentials: &Credentials, rules: &Arc<Rules>) -> Result<Self, TlsError> {
         let chain = certificates(&credentials.chain)?;
         let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(rules))?;
-        let of_nodes: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
-        let of_managers: Arc<dyn ServerCertVerifier> = verifier;
+        let client_verifier: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
+        let server_verifier: Arc<dyn ServerCertVerifier> = verifier;
         let key = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(credentials.key.to_vec()));
         let server = |verifier: Arc<dyn ClientCertVerifier>, alpn: &[u8]| {
             let mut server = ServerConfig::builder_with_provider(provider())
@@ -192,14 +192,14 @@ impl TlsConfigs {
             let mut client = ClientConfig::builder_with_provider(provider())
                 .with_protocol_versions(&[&TLS13])?
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::clone(&of_managers))
+                .with_custom_certificate_verifier(Arc::clone(&server_verifier))
                 .with_client_auth_cert(chain.clone(), key())?;
             client.resumption = Resumption::disabled();
             client.alpn_protocols = vec![alpn.to_vec()];
             Ok::<_, TlsError>(Arc::new(client))
         };
         Ok(Self {
-            server: server(of_nodes, ALPN)?,
+            server: server(client_verifier, ALPN)?,
             returning_server: server(Arc::new(KeyOnlyVerifier), ALPN_RETURN)?,
             client: client(ALPN)?,
             returning_client: client(ALPN_RETURN)?,
@@ -252,8 +252,8 @@ pub fn provider() -> Arc<CryptoProvider> {
 }
 
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-    read.ok().filter(|read| !read.is_empty()).ok_or(TlsError::Pem)
+    let parsed = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or(TlsError::Pem)
 }
 
 #[cfg(test)]
@@ -293,15 +293,15 @@ mod tests {
     // Covers case C43 in docs/attacks.md.
     #[tokio::test]
     async fn server_name_must_match_the_node() {
-        let own = credentials("node1");
-        let tls = Tls::new(&own).unwrap();
+        let node = credentials("node1");
+        let tls = Tls::new(&node).unwrap();
         assert_eq!(handshake(&tls, tls.client(), "node1").await, Some(true));
         assert_eq!(
             handshake(&tls, tls.client(), "node2").await,
             None,
             "the server is a different node"
         );
-        assert_eq!(handshake(&tls, joining(&own.roots).unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(handshake(&tls, joining(&node.roots).unwrap(), "swarm-ca").await, Some(false));
         assert_eq!(handshake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
     }
 
@@ -327,11 +327,11 @@ mod tests {
 
     #[tokio::test]
     async fn nodes_from_another_cluster_are_rejected() {
-        let here = Tls::new(&credentials("node1")).unwrap();
-        let there = credentials("node1");
-        let stranger = Tls::new(&there).unwrap();
-        assert_eq!(handshake(&here, stranger.client(), "node1").await, None);
-        assert_eq!(handshake(&here, joining(&there.roots).unwrap(), "swarm-ca").await, None);
+        let local = Tls::new(&credentials("node1")).unwrap();
+        let foreign = credentials("node1");
+        let foreign_tls = Tls::new(&foreign).unwrap();
+        assert_eq!(handshake(&local, foreign_tls.client(), "node1").await, None);
+        assert_eq!(handshake(&local, joining(&foreign.roots).unwrap(), "swarm-ca").await, None);
     }
 
     #[tokio::test]
@@ -345,8 +345,8 @@ mod tests {
 
     #[test]
     fn invalid_pem_is_rejected() {
-        let own = credentials("node1");
-        let broken = Credentials { chain: "no".into(), key: own.key.clone(), roots: own.roots };
+        let node = credentials("node1");
+        let broken = Credentials { chain: "no".into(), key: node.key.clone(), roots: node.roots };
         assert!(matches!(Tls::new(&broken), Err(TlsError::Pem)));
         assert!(matches!(joining("no root"), Err(TlsError::Pem)));
     }

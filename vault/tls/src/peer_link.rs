@@ -44,11 +44,11 @@ impl PeerTls {
         let key = provider().key_provider.load_private_key(key)?;
         let public = key.public_key().ok_or_else(|| Error::General("no public key".into()))?;
         let public = CertificateDer::from(public.to_vec());
-        let own = Arc::new(CertifiedKey::new(vec![public], key));
+        let certified_key = Arc::new(CertifiedKey::new(vec![public], key));
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKey))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&certified_key))));
         // A resumed session would skip the proof of key possession.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -57,7 +57,7 @@ impl PeerTls {
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(RawKey))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified_key)));
         client.resumption = Resumption::disabled();
         client.alpn_protocols = vec![ALPN.to_vec()];
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
@@ -66,8 +66,8 @@ impl PeerTls {
 
 /// Returns the key that the other side of a peer link authenticated with.
 pub fn proven_key(session: &CommonState) -> io::Result<KeyPin> {
-    let shown = session.peer_certificates().and_then(<[_]>::first);
-    let key = PublicKey::from_der(shown.map_or(&[], |key| key.as_ref()));
+    let presented = session.peer_certificates().and_then(<[_]>::first);
+    let key = PublicKey::from_der(presented.map_or(&[], |key| key.as_ref()));
     Ok(KeyPin(*key.map_err(io::Error::other)?.digest().bytes()))
 }
 
@@ -110,7 +110,7 @@ impl ServerCertVerifier for RawKey {
     fn verify_server_cert(
         &self,
         _key: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
+        _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,
@@ -129,7 +129,7 @@ impl ClientCertVerifier for RawKey {
     fn verify_client_cert(
         &self,
         _key: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
+        _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())

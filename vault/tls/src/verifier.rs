@@ -45,11 +45,11 @@ impl PeerVerifier {
 
     fn claim(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<Claim, Error> {
-        let chain = std::iter::once(own).chain(others);
+        let chain = std::iter::once(end_entity).chain(intermediates);
         let chain: Vec<&[u8]> = chain.map(|certificate| certificate.as_ref()).collect();
         let correction_secs = self.rules.clock_correction_secs.load(Ordering::Relaxed);
         let now_secs = now.as_secs().saturating_add_signed(correction_secs);
@@ -104,14 +104,14 @@ macro_rules! proves_by_tls13 {
 impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let claim = self.claim(own, others, now)?;
-        verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
+        let claim = self.claim(end_entity, intermediates, now)?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
         if claim.role == Role::Manager {
             Ok(ServerCertVerified::assertion())
         } else {
@@ -135,14 +135,14 @@ pub(super) struct PinnedKeyVerifier {
 impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.verifier.verify_server_cert(own, others, name, ocsp, now)?;
-        let claim = Claim::of(own).map_err(certificate_error)?;
+        let verified = self.verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
+        let claim = Claim::of(end_entity).map_err(certificate_error)?;
         if self.keys.contains(&claim.key) {
             Ok(verified)
         } else {
@@ -166,11 +166,11 @@ impl ClientCertVerifier for PeerVerifier {
 
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.claim(own, others, now).map(|_| ClientCertVerified::assertion())
+        self.claim(end_entity, intermediates, now).map(|_| ClientCertVerified::assertion())
     }
 
     proves_by_tls13!();
@@ -185,8 +185,8 @@ pub(super) struct KeyOnlyVerifier;
 impl ServerCertVerifier for KeyOnlyVerifier {
     fn verify_server_cert(
         &self,
-        _own: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,
@@ -204,11 +204,11 @@ impl ClientCertVerifier for KeyOnlyVerifier {
 
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Claim::of(own).map(|_| ClientCertVerified::assertion()).map_err(certificate_error)
+        Claim::of(end_entity).map(|_| ClientCertVerified::assertion()).map_err(certificate_error)
     }
 
     proves_by_tls13!();
@@ -233,8 +233,8 @@ impl ClientCertVerifier for AnyKey {
 
     fn verify_client_cert(
         &self,
-        _own: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())

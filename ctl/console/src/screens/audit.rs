@@ -53,29 +53,29 @@ impl Records {
         // With `since`, the manager would return the oldest records instead of the newest.
         let since = query.since.take().unwrap_or(0);
         query.limit = u32::from(size) + u32::from(filters.skip) + 1;
-        let mut found = Box::pin(cluster.call(|channel| Self::receive(channel, query))).await?;
-        found.rows.retain(|record| record.at >= since);
-        found.older = filters.cut_page(&mut found.rows, size.into());
-        if let more @ 1.. = found.notices.len().saturating_sub(NOTICES_SHOWN) {
-            found.notices.truncate(NOTICES_SHOWN);
-            found.notices.push(format!("and {more} more; to see them all, run coffer audit"));
+        let mut records = Box::pin(cluster.call(|channel| Self::receive(channel, query))).await?;
+        records.rows.retain(|record| record.at >= since);
+        records.older = filters.cut_page(&mut records.rows, size.into());
+        if let omitted @ 1.. = records.notices.len().saturating_sub(NOTICES_SHOWN) {
+            records.notices.truncate(NOTICES_SHOWN);
+            records.notices.push(format!("and {omitted} more; to see them all, run coffer audit"));
         }
-        Ok(found)
+        Ok(records)
     }
 
     async fn receive(channel: Channel, query: v1::AuditQuery) -> Result<Response<Self>, Status> {
         let mut stream = AuditClient::new(channel).query(query).await?.into_inner();
-        let mut found = Self::default();
+        let mut records = Self::default();
         while let Some(message) = stream.message().await? {
             match message.answer {
-                Some(Answer::Record(record)) => found.rows.push(record),
-                Some(Answer::Missing(text) | Answer::Notice(text)) => found.notices.push(text),
+                Some(Answer::Record(record)) => records.rows.push(record),
+                Some(Answer::Missing(text) | Answer::Notice(text)) => records.notices.push(text),
                 Some(Answer::Cursor(_)) | None => {}
             }
         }
-        found.rows.reverse();
-        found.rows.sort_by_key(|record| Reverse(record.at));
-        Ok(Response::new(found))
+        records.rows.reverse();
+        records.rows.sort_by_key(|record| Reverse(record.at));
+        Ok(Response::new(records))
     }
 }
 
@@ -90,12 +90,12 @@ async fn search(
     State(cluster): State<Cluster>,
     Query(form): Query<Filters>,
 ) -> Result<Page, ConsoleError> {
-    let found = match Records::load(&cluster, &form, PAGE_SIZE).await {
+    let records = match Records::load(&cluster, &form, PAGE_SIZE).await {
         Err(error) if error.is_forbidden() => return Err(error),
-        found => found,
+        records => records,
     };
-    let status = found.as_ref().err().map(|error| error.status).unwrap_or_default();
-    Ok(Page::new(Section::Audit, "Audit", &AuditPage { form, found }).with_status(status))
+    let status = records.as_ref().err().map(|error| error.status).unwrap_or_default();
+    Ok(Page::new(Section::Audit, "Audit", &AuditPage { form, found: records }).with_status(status))
 }
 
 /// A card that lists the latest changes and reads of one secret or config.
@@ -111,10 +111,10 @@ impl HtmlSafe for History {}
 
 impl History {
     pub(crate) async fn load(cluster: &Cluster, kind: &str, name: &str) -> Self {
-        let found = tokio::time::timeout(HISTORY_TIMEOUT, Self::latest(cluster, kind, name)).await;
-        let late = "A manager is slow to respond. Open the audit log to wait for it.";
-        let found = found.unwrap_or_else(|_| Err(Status::deadline_exceeded(late).into()));
-        Self { now: cluster.now(), link: url("audit", &[("object", name)]), found }
+        let records = tokio::time::timeout(HISTORY_TIMEOUT, Self::latest(cluster, kind, name)).await;
+        let message = "A manager is slow to respond. Open the audit log to wait for it.";
+        let records = records.unwrap_or_else(|_| Err(Status::deadline_exceeded(message).into()));
+        Self { now: cluster.now(), link: url("audit", &[("object", name)]), found: records }
     }
 
     /// Queries the two logs separately, so that frequent reads cannot hide the last change.
@@ -122,21 +122,21 @@ impl History {
         let [changes, reads] = ["changes", "reads"].map(|log| async move {
             let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
             let filters = Filters { object, call, log, ..Filters::default() };
-            let mut found = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
+            let mut records = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
             // Objects of other kinds may have the same name.
-            found.rows.retain_mut(|record| {
-                record.objects.retain(|it| it.kind == kind && it.name.eq_ignore_ascii_case(name));
+            records.rows.retain_mut(|record| {
+                record.objects.retain(|object| object.kind == kind && object.name.eq_ignore_ascii_case(name));
                 !record.objects.is_empty()
             });
-            found.rows.truncate(HISTORY_SIZE.into());
-            Ok::<_, ConsoleError>(found)
+            records.rows.truncate(HISTORY_SIZE.into());
+            Ok::<_, ConsoleError>(records)
         });
-        let (mut changes, mut found) = futures_util::future::try_join(changes, reads).await?;
-        found.rows.append(&mut changes.rows);
-        found.rows.sort_by_key(|record| Reverse(record.at));
-        changes.notices.retain(|notice| !found.notices.contains(notice));
-        found.notices.append(&mut changes.notices);
-        Ok(found)
+        let (mut changes, mut records) = futures_util::future::try_join(changes, reads).await?;
+        records.rows.append(&mut changes.rows);
+        records.rows.sort_by_key(|record| Reverse(record.at));
+        changes.notices.retain(|notice| !records.notices.contains(notice));
+        records.notices.append(&mut changes.notices);
+        Ok(records)
     }
 }
 

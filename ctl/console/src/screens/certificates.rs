@@ -58,7 +58,7 @@ impl TimelinePage {
     }
 
     fn periods(&self) -> impl Iterator<Item = (&str, &[CertificateRow])> {
-        let groups = self.rows.chunk_by(|one, next| one.period == next.period);
+        let groups = self.rows.chunk_by(|row, next| row.period == next.period);
         groups.filter_map(|rows| Some((rows.first()?.period, rows)))
     }
 }
@@ -80,27 +80,27 @@ struct CertificateRow {
 
 impl CertificateRow {
     fn new(entry: &v1::TimelineEntry, now: i64) -> Self {
-        let left_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
+        let remaining_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
         let lifetime_secs = entry.expiry_secs.saturating_sub(entry.start_secs).max(1);
         let expiry = i64::try_from(entry.expiry_secs).unwrap_or(0).saturating_mul(NS_PER_SEC);
         let (tone, status) = match (entry.needs_attention, entry.is_automatic) {
-            _ if left_secs == 0 => (Tone::Bad, "Expired"),
+            _ if remaining_secs == 0 => (Tone::Bad, "Expired"),
             (true, true) => (Tone::Warn, "Check renewal"),
             (true, false) => (Tone::Warn, "Renew soon"),
             (false, true) => (Tone::Good, "Renews itself"),
             (false, false) => (Tone::Info, "Manual renewal"),
         };
-        let folded = format!("{} certificate", entry.kind.replace("acme", "ACME"));
-        let exact = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
+        let noun = format!("{} certificate", entry.kind.replace("acme", "ACME"));
+        let timestamp = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
         Self {
             name: if entry.name.is_empty() {
-                count(entry.count, &folded)
+                count(entry.count, &noun)
             } else {
                 entry.name.clone()
             },
             link: link(entry),
             source: source(entry),
-            period: match left_secs.div_ceil(86_400) {
+            period: match remaining_secs.div_ceil(86_400) {
                 0 => "Expired",
                 1..=7 => "Within a week",
                 8..=30 => "Within 30 days",
@@ -108,9 +108,9 @@ impl CertificateRow {
                 _ => "Later",
             },
             expiry: Moment::new(now, expiry),
-            date: exact.split('T').next().unwrap_or_default().to_owned(),
+            date: timestamp.split('T').next().unwrap_or_default().to_owned(),
             lifetime: duration(lifetime_secs),
-            percent_left: left_secs.saturating_mul(100).div_ceil(lifetime_secs).min(100),
+            percent_left: remaining_secs.saturating_mul(100).div_ceil(lifetime_secs).min(100),
             tone,
             status,
             fix: entry.needs_attention.then(|| fix(entry)),
@@ -124,7 +124,7 @@ async fn timeline(
 ) -> Result<Page, ConsoleError> {
     let request = v1::TimelineRequest { show: selection.show.clone(), offset: selection.offset };
     let timeline = call!(cluster, CertificatesClient::timeline(request)).await?;
-    let rows = timeline.entries.iter().map(|one| CertificateRow::new(one, cluster.now())).collect();
+    let rows = timeline.entries.iter().map(|entry| CertificateRow::new(entry, cluster.now())).collect();
     let page = TimelinePage { selection, timeline, rows };
     Ok(Page::new(Section::Certificates, "Certificates", &page))
 }

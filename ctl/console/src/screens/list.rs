@@ -78,12 +78,12 @@ impl Selection {
 
     fn pager(&self, path: &str, next: &str) -> Pager {
         let Self { folder, q, expires, after } = self;
-        let page = |after: &str| {
+        let page_url = |after: &str| {
             url(path, &[("folder", folder), ("q", q), ("expires", expires), ("after", after)])
         };
         Pager {
-            first: (!after.is_empty()).then(|| page("")),
-            next: (!next.is_empty()).then(|| page(next)),
+            first: (!after.is_empty()).then(|| page_url("")),
+            next: (!next.is_empty()).then(|| page_url(next)),
         }
     }
 }
@@ -149,7 +149,7 @@ fn render(
     response: Result<v1::ListSecretsResponse, ConsoleError>,
     now: i64,
 ) -> Result<Page, ConsoleError> {
-    let (listed, error) = match response {
+    let (listing, error) = match response {
         // Keep the form, so that the search can be corrected.
         Err(error) if error.status == StatusCode::BAD_REQUEST => {
             (v1::ListSecretsResponse::default(), Some(error))
@@ -157,16 +157,16 @@ fn render(
         response => (response?, None),
     };
     // The folder's name comes from the URL, so show it only if the folder exists.
-    let is_empty = listed.values.is_empty() && listed.folders.is_empty();
+    let is_empty = listing.values.is_empty() && listing.folders.is_empty();
     let path = format!("{kind}s");
     let prefix = if is_empty { String::new() } else { selection.prefix() };
     let folder_link = |folder: &str| Link {
         text: folder.rsplit('/').nth(1).unwrap_or(heading).to_owned(),
         href: url(&path, &[("folder", folder)]),
     };
-    let ancestors = prefix.match_indices('/').filter_map(|(at, _)| prefix.get(..=at));
+    let ancestors = prefix.match_indices('/').filter_map(|(index, _)| prefix.get(..=index));
     let mut crumbs: Vec<_> = std::iter::once("").chain(ancestors).map(folder_link).collect();
-    let row = |value: &v1::Value| {
+    let to_row = |value: &v1::Value| {
         let v1::SecretSpec { name, labels, .. } = value.spec();
         let text = name.strip_prefix(&prefix).unwrap_or(name).to_owned();
         Row {
@@ -185,15 +185,15 @@ fn render(
         title: crumbs.pop().map(|link| link.text).unwrap_or_default(),
         crumbs,
         new_href: url("new", &[("kind", kind), ("folder", &prefix)]),
-        folders: listed.folders.iter().map(|folder| folder_link(folder)).collect(),
-        rows: listed.values.iter().map(row).collect(),
-        pager: selection.pager(&path, &listed.next),
+        folders: listing.folders.iter().map(|folder| folder_link(folder)).collect(),
+        rows: listing.values.iter().map(to_row).collect(),
+        pager: selection.pager(&path, &listing.next),
         selection,
         error,
     };
     let page = Page::new(section, &list.title, &list);
     Ok(match list.error {
         Some(error) => page.with_status(error.status),
-        None => page.outdated_by(kind, listed.index),
+        None => page.outdated_by(kind, listing.index),
     })
 }

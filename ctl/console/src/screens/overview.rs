@@ -25,19 +25,19 @@ pub(super) fn routes() -> Router<Cluster> {
 }
 
 async fn page(State(cluster): State<Cluster>) -> Result<Page, ConsoleError> {
-    let first = cluster.call(|channel| async {
+    let first_summary = cluster.call(|channel| async {
         let response = MonitorClient::new(channel).overview(v1::MonitorRequest {}).await?;
         response.into_inner().message().await?.map(tonic::Response::new).ok_or_else(no_response)
     });
-    let overview = Overview { summary: Box::pin(first).await?, now: cluster.now() };
+    let overview = Overview { summary: Box::pin(first_summary).await?, now: cluster.now() };
     Ok(Page::new(Section::Overview, "Overview", &overview).with_feed("live-overview".to_owned()))
 }
 
 async fn feed(State(cluster): State<Cluster>) -> Response {
-    let owned = cluster.clone();
+    let stream_cluster = cluster.clone();
     let fragments = stream::once(async move {
-        let summaries = call!(owned, MonitorClient::overview(v1::MonitorRequest {})).await?;
-        let render = move |summary| Overview { summary, now: owned.now() }.to_string();
+        let summaries = call!(stream_cluster, MonitorClient::overview(v1::MonitorRequest {})).await?;
+        let render = move |summary| Overview { summary, now: stream_cluster.now() }.to_string();
         Ok::<_, ConsoleError>(summaries.map_ok(render).err_into::<ConsoleError>().boxed())
     });
     live::respond(&cluster, fragments.try_flatten())
@@ -65,8 +65,8 @@ struct ExpiryRow<'a> {
 }
 
 impl Overview {
-    fn moment(&self, at: i64) -> Moment {
-        Moment::new(self.now, at)
+    fn moment(&self, time: i64) -> Moment {
+        Moment::new(self.now, time)
     }
 
     fn refusal(&self) -> ConsoleError {
@@ -80,25 +80,25 @@ impl Overview {
 
     fn nodes(&self) -> Vec<NodeRow<'_>> {
         let managers = self.summary.status.iter().flat_map(|status| &status.managers);
-        let managers = managers.map(|one| NodeRow {
-            name: if one.hostname.is_empty() { &one.node_id } else { &one.hostname },
-            addr: &one.addr,
-            role: match (one.leader, one.voter) {
+        let managers = managers.map(|manager| NodeRow {
+            name: if manager.hostname.is_empty() { &manager.node_id } else { &manager.hostname },
+            addr: &manager.addr,
+            role: match (manager.leader, manager.voter) {
                 (true, _) => "Manager, leader",
                 (false, true) => "Manager",
                 (false, false) => "Manager, not voting",
             },
-            state: if self.summary.silent_managers.contains(&one.node_id) {
+            state: if self.summary.silent_managers.contains(&manager.node_id) {
                 Tone::Bad.badge("Unreachable")
             } else {
                 Tone::Good.badge("Reachable")
             },
         });
-        let workers = self.summary.workers.iter().map(|one| NodeRow {
-            name: if one.hostname.is_empty() { &one.id } else { &one.hostname },
-            addr: &one.addr,
+        let workers = self.summary.workers.iter().map(|worker| NodeRow {
+            name: if worker.hostname.is_empty() { &worker.id } else { &worker.hostname },
+            addr: &worker.addr,
             role: "Worker",
-            state: match (one.state(), one.availability()) {
+            state: match (worker.state(), worker.availability()) {
                 (NodeState::Down | NodeState::Disconnected, _) => Tone::Bad.badge("Down"),
                 (NodeState::Unknown, _) => Tone::Warn.badge("Unknown"),
                 (NodeState::Ready, Availability::Active) => Tone::Good.badge("Ready"),
@@ -110,20 +110,20 @@ impl Overview {
     }
 
     fn unlisted_workers(&self) -> u64 {
-        let listed = u64::try_from(self.summary.workers.len()).unwrap_or(u64::MAX);
-        self.summary.worker_count.saturating_sub(listed)
+        let listed_count = u64::try_from(self.summary.workers.len()).unwrap_or(u64::MAX);
+        self.summary.worker_count.saturating_sub(listed_count)
     }
 
     fn expiries(&self) -> Vec<ExpiryRow<'_>> {
-        let stored = self.summary.expiries.iter().map(|one| {
-            let page = |kind| show::url(kind, &[("name", &one.name)]);
-            let (url, detail) = match (one.kind.as_str(), one.is_certificate) {
+        let stored = self.summary.expiries.iter().map(|expiry| {
+            let page_url = |kind| show::url(kind, &[("name", &expiry.name)]);
+            let (url, detail) = match (expiry.kind.as_str(), expiry.is_certificate) {
                 ("cert", _) => ("certificates".to_owned(), "Certificate issued by hand"),
-                ("config", _) => (page("config"), "Certificate in a config"),
-                (_, true) => (page("secret"), "Certificate in a secret"),
-                (_, false) => (page("secret"), "Secret"),
+                ("config", _) => (page_url("config"), "Certificate in a config"),
+                (_, true) => (page_url("secret"), "Certificate in a secret"),
+                (_, false) => (page_url("secret"), "Secret"),
             };
-            ExpiryRow { name: &one.name, url, detail, at: one.at }
+            ExpiryRow { name: &expiry.name, url, detail, at: expiry.at }
         });
         let root = self.summary.status.iter().map(|status| ExpiryRow {
             name: "Root CA",

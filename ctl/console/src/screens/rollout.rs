@@ -116,13 +116,13 @@ impl Panel {
         let is_canary = value.is_some_and(|value| value.current != target);
         let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
         let legend: BTreeSet<_> =
-            rows.iter().flat_map(|row| &row.blocks).map(|one| one.look).collect();
+            rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
         let (tone, status) = match tally {
             _ if is_canary => (Tone::Info, "Canary running"),
             _ if legend.contains(&Look::Blocked) => (Tone::Bad, "Needs attention"),
             RolloutTally { lagging: 1.., .. } => (Tone::Warn, "In progress"),
             RolloutTally { missing: 1.., .. } => (Tone::Warn, "Tasks missing"),
-            _ if value.is_some_and(|one| !one.blind_spots.is_empty()) => {
+            _ if value.is_some_and(|value| !value.blind_spots.is_empty()) => {
                 (Tone::Warn, "Unconfirmed")
             }
             RolloutTally { total: 0, .. } => (Tone::Plain, "No holders"),
@@ -159,19 +159,19 @@ impl Row {
         };
         let has_page = !group.name.is_empty() && !group.is_removed;
         let tally = group.tally.unwrap_or_default();
-        let listed = u64::try_from(group.recipients.len()).unwrap_or(u64::MAX);
-        let block = |one: &RolloutRecipient| Block {
-            look: Look::of(one, target),
-            version: one.held,
-            description: description(one),
+        let listed_count = u64::try_from(group.recipients.len()).unwrap_or(u64::MAX);
+        let to_block = |recipient: &RolloutRecipient| Block {
+            look: Look::of(recipient, target),
+            version: recipient.held,
+            description: description(recipient),
         };
         Self {
             name: name.to_owned(),
             link: has_page.then(|| url("service", &[("name", name)])),
             icon,
             tally,
-            blocks: group.recipients.iter().map(block).collect(),
-            unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed),
+            blocks: group.recipients.iter().map(to_block).collect(),
+            unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed_count),
             reasons: reasons(&group.recipients),
         }
     }
@@ -218,10 +218,10 @@ fn headline(rollout: &v1::Rollout) -> String {
         return "No task holds it".to_owned();
     }
     let mut recipients = rollout.groups.iter().flat_map(|group| &group.recipients);
-    let all =
-        count(total, if recipients.all(|one| one.kind == "task") { "task" } else { "holder" });
+    let total_text =
+        count(total, if recipients.all(|recipient| recipient.kind == "task") { "task" } else { "holder" });
     let verb = if reached == 1 { "has" } else { "have" };
-    format!("{} of {all} {verb} version {}", number(reached), rollout.target)
+    format!("{} of {total_text} {verb} version {}", number(reached), rollout.target)
 }
 
 fn remainder(tally: RolloutTally, is_canary: bool) -> String {
@@ -236,7 +236,7 @@ fn remainder(tally: RolloutTally, is_canary: bool) -> String {
 /// Reports a canary that did not pass, until a later version replaces it.
 fn canary_notice(value: &v1::Value, now: i64) -> Option<Notice> {
     let v1::Canary { version, state, reason, ended_at } = value.canary.as_ref()?;
-    if value.current == *version || value.versions.iter().any(|one| one.number > *version) {
+    if value.current == *version || value.versions.iter().any(|other| other.number > *version) {
         return None;
     }
     let (tone, outcome) = match state.as_str() {
@@ -250,7 +250,7 @@ fn canary_notice(value: &v1::Value, now: i64) -> Option<Notice> {
 
 /// Reports a version that is waiting for an operator, rather than for a canary or a schedule.
 fn pending_notice(value: &v1::Value, target: u32) -> Option<Notice> {
-    let is_pending = |one: &&v1::Version| one.labels.iter().any(|label| label == "pending");
+    let is_pending = |version: &&v1::Version| version.labels.iter().any(|label| label == "pending");
     let number = value.versions.iter().find(is_pending)?.number;
     let is_idle = value.rotation.as_ref().is_none_or(|schedule| schedule.step == "idle");
     let title = format!("Version {number} is pending");
@@ -259,18 +259,18 @@ fn pending_notice(value: &v1::Value, target: u32) -> Option<Notice> {
 }
 
 fn schedule_notice(value: &v1::Value) -> Option<Notice> {
-    let v1::RotationStatus { step, trouble, .. } = value.rotation.as_ref()?;
-    let tone = if trouble.is_empty() { Tone::Info } else { Tone::Warn };
+    let v1::RotationStatus { step, trouble: problem, .. } = value.rotation.as_ref()?;
+    let tone = if problem.is_empty() { Tone::Info } else { Tone::Warn };
     let (tone, activity) = match step.as_str() {
         "waiting" => (tone, "is waiting to create the next version"),
         "testing" => (tone, "is setting up and testing the next version"),
         "canary" => (tone, "is running its canary"),
         "halted" => (Tone::Bad, "has halted"),
-        _ if trouble.is_empty() => return None,
+        _ if problem.is_empty() => return None,
         _ => (tone, "needs attention"),
     };
     let title = format!("The scheduled rotation {activity}");
-    Some(Notice { tone, title, at: None, lines: vec![trouble.clone()] })
+    Some(Notice { tone, title, at: None, lines: vec![problem.clone()] })
 }
 
 fn blind_spot_notice(value: &v1::Value) -> Option<Notice> {
@@ -280,19 +280,19 @@ fn blind_spot_notice(value: &v1::Value) -> Option<Notice> {
 }
 
 /// Returns the first few strings, followed by a count of the rest.
-pub(super) fn examples(all: &[String]) -> Vec<String> {
-    let rest = all.len().saturating_sub(EXAMPLES_MAX);
+pub(super) fn examples(lines: &[String]) -> Vec<String> {
+    let rest = lines.len().saturating_sub(EXAMPLES_MAX);
     let rest = (rest > 0).then(|| format!("and {rest} more"));
-    all.iter().take(EXAMPLES_MAX).cloned().chain(rest).collect()
+    lines.iter().take(EXAMPLES_MAX).cloned().chain(rest).collect()
 }
 
 fn reasons(recipients: &[RolloutRecipient]) -> Vec<(String, String)> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
-    for one in recipients.iter().filter(|one| !one.reason.is_empty()) {
-        names.entry((one.state(), &one.reason)).or_default().push(full_name(one));
+    for recipient in recipients.iter().filter(|recipient| !recipient.reason.is_empty()) {
+        names.entry((recipient.state(), &recipient.reason)).or_default().push(full_name(recipient));
     }
     let urgent_first = names.into_iter().rev();
-    urgent_first.map(|((_, why), names)| (examples(&names).join(", "), why.clone())).collect()
+    urgent_first.map(|((_, reason), names)| (examples(&names).join(", "), reason.clone())).collect()
 }
 
 fn full_name(recipient: &RolloutRecipient) -> String {
@@ -306,11 +306,11 @@ fn full_name(recipient: &RolloutRecipient) -> String {
 }
 
 fn description(recipient: &RolloutRecipient) -> String {
-    let RolloutRecipient { held, wanted, also_held, reason, .. } = recipient;
+    let RolloutRecipient { held, wanted: desired, also_held, reason, .. } = recipient;
     let version = if *held == 0 { "no version".to_owned() } else { format!("version {held}") };
     let mut parts = vec![format!("{} has {version}", full_name(recipient))];
     parts.extend(also_held.iter().map(|other| format!(" and also {other}")));
-    parts.extend((wanted != held && *wanted != 0).then(|| format!(", but should have {wanted}")));
+    parts.extend((desired != held && *desired != 0).then(|| format!(", but should have {desired}")));
     parts.extend((!reason.is_empty()).then(|| format!(": {reason}")));
     parts.concat()
 }

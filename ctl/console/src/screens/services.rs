@@ -91,17 +91,17 @@ async fn list(
         v1::ListServicesRequest { limit: PAGE_ROWS, after, with_volumes: false, only_volumes };
     let v1::ListServicesResponse { services, next, .. } =
         call!(cluster, ServicesClient::list_services(request)).await?;
-    let rows = services.into_iter().map(|one| Summary::new(one, cluster.now())).collect();
+    let rows = services.into_iter().map(|service| Summary::new(service, cluster.now())).collect();
     Ok(Page::new(Section::Services, kind.title, &ServiceList { kind, rows, is_first, next }))
 }
 
 impl Summary {
     fn new(service: v1::Service, now: i64) -> Self {
         let running = (service.running_tasks, "running");
-        let (done, state) = service.job.map_or(running, |job| (job.completed, "completed"));
+        let (task_count, state) = service.job.map_or(running, |job| (job.completed, "completed"));
         Self {
             status: status(&service),
-            progress: format!("{} of {} {state}", number(done), number(service.desired_tasks)),
+            progress: format!("{} of {} {state}", number(task_count), number(service.desired_tasks)),
             updated: Moment::new(now, service.updated_at),
             spec: service.spec.unwrap_or_default(),
         }
@@ -116,7 +116,7 @@ impl Summary {
         let mut names: Vec<_> = self.spec.grants.iter().map(|grant| grant.name.clone()).collect();
         names.sort();
         names.extend(
-            self.spec.certificates.iter().map(|one| format!("{} certificate", one.profile)),
+            self.spec.certificates.iter().map(|certificate| format!("{} certificate", certificate.profile)),
         );
         names.dedup();
         examples(&names)

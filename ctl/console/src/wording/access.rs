@@ -26,11 +26,11 @@ pub fn status(subject: &Subject, now_ns: i64) -> String {
 
 /// Describes how an identity came to have a permission.
 pub fn via(holder: &RightHolder) -> String {
-    let by = match &holder.binding {
+    let source = match &holder.binding {
         Some(binding) if binding.subject != holder.subject => format!("group {}", binding.subject),
         _ => "own binding".to_owned(),
     };
-    if holder.by_use { format!("{by}, through a service that it deploys") } else { by }
+    if holder.by_use { format!("{source}, through a service that it deploys") } else { source }
 }
 
 /// Lists the permissions that an approval would add.
@@ -39,8 +39,8 @@ pub fn additions(request: &AccessRequest) -> Vec<String> {
         return vec!["nothing beyond what existing bindings already grant".to_owned()];
     }
     let lines = request.effects.iter().map(|effect| {
-        let longer = if effect.from.is_some() { ", with a later expiry" } else { "" };
-        format!("{}{longer}{}", right(effect), objects(effect))
+        let expiry_note = if effect.from.is_some() { ", with a later expiry" } else { "" };
+        format!("{}{expiry_note}{}", right(effect), objects(effect))
     });
     lines.collect()
 }
@@ -65,12 +65,12 @@ pub fn objects(effect: &Effect) -> String {
 
 pub fn listed(sample: &Sample) -> String {
     let first = sample.first.join(", ");
-    let more = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
-    match (sample.count, more, sample.is_truncated) {
+    let omitted = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
+    match (sample.count, omitted, sample.is_truncated) {
         (0, _, false) => "none".to_owned(),
         (0, _, true) => "not counted".to_owned(),
         (_, 0, false) => first,
-        (_, more, false) => format!("{first} and {more} more"),
-        (_, more, true) => format!("{first} and over {more} more"),
+        (_, omitted, false) => format!("{first} and {omitted} more"),
+        (_, omitted, true) => format!("{first} and over {omitted} more"),
     }
 }

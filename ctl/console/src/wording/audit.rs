@@ -32,18 +32,18 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
     let mut notes = Vec::new();
     notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
     if let Some(open) = &record.open {
-        let is_several = open.task.bytes().all(|byte| byte == b'0');
-        let task = if is_several {
+        let has_several_tasks = open.task.bytes().all(|byte| byte == b'0');
+        let task = if has_several_tasks {
             "several tasks".to_owned()
         } else {
             format!("task {}", short(&open.task))
         };
-        let by = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
-        notes.extend([format!("{by}on {}", host(record)), open.program.clone(), open.gap.clone()]);
+        let actor = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
+        notes.extend([format!("{actor}on {}", host(record)), open.program.clone(), open.gap.clone()]);
     }
     let client = format!("{} {}", record.client_serial, record.client);
     // Put caller-controlled text last, so that it cannot spoof another column.
-    let labelled = [
+    let labeled_notes = [
         ("", record.detail.as_str()),
         ("binding: ", &record.binding),
         ("from ", &record.address),
@@ -52,7 +52,7 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
         ("note: ", &record.note),
     ];
     notes.extend(
-        labelled
+        labeled_notes
             .iter()
             .filter(|(_, text)| !text.is_empty())
             .map(|(label, text)| format!("{label}{text}")),
@@ -104,16 +104,16 @@ pub fn service(record: &AuditRecord) -> Option<&AuditObject> {
 }
 
 pub fn objects(record: &AuditRecord, separator: &str) -> String {
-    let shown = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
-    let named = |one: &AuditObject| {
-        let name = if one.name.is_empty() { &one.id } else { &one.name };
-        if one.version == 0 { name.clone() } else { format!("{name}@{}", one.version) }
+    let objects = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
+    let format_name = |object: &AuditObject| {
+        let name = if object.name.is_empty() { &object.id } else { &object.name };
+        if object.version == 0 { name.clone() } else { format!("{name}@{}", object.version) }
     };
-    let shown: Vec<String> = shown.map(named).collect();
+    let names: Vec<String> = objects.map(format_name).collect();
     match (&record.open, record.objects.len().saturating_sub(AUDIT_OBJECTS_SHOWN)) {
-        (Some(open), _) => format!("{}@{}", shown.join(separator), open.version),
-        (None, 0) => shown.join(separator),
-        (None, more) => format!("{} and {more} more", shown.join(separator)),
+        (Some(open), _) => format!("{}@{}", names.join(separator), open.version),
+        (None, 0) => names.join(separator),
+        (None, omitted) => format!("{} and {omitted} more", names.join(separator)),
     }
 }
 

@@ -20,8 +20,8 @@ pub(super) fn expiry_cell(until: i64) -> String {
 }
 
 /// Returns the UTC date of a timestamp, or `None` for 0.
-pub(super) fn day(at: i64) -> Option<String> {
-    human::to_the_second(at).split_once('T').filter(|_| at != 0).map(|(day, _)| day.to_owned())
+pub(super) fn day(time: i64) -> Option<String> {
+    human::to_the_second(time).split_once('T').filter(|_| time != 0).map(|(day, _)| day.to_owned())
 }
 
 /// Converts an expiry to JSON, using `null` for no expiry.
@@ -31,6 +31,6 @@ pub(super) fn expiry_field(until: i64) -> Value {
 
 /// Converts bindings to JSON.
 pub(super) fn fields(bindings: &[Binding]) -> Value {
-    let one = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": expiry_field(*until)});
-    bindings.iter().map(one).collect()
+    let to_json = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": expiry_field(*until)});
+    bindings.iter().map(to_json).collect()
 }

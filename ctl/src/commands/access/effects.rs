@@ -12,7 +12,7 @@ use crate::human;
 pub(super) fn sentence(effect: &Effect) -> String {
     let subjects = effect.subjects.clone().unwrap_or_default();
     let verb = if effect.is_gain { "gain" } else { "lose" };
-    let ending = if subjects.count == 1 { "s" } else { "" };
+    let suffix = if subjects.count == 1 { "s" } else { "" };
     let from = match effect.from {
         None => String::new(),
         Some(0) => " once a broader binding expires".to_owned(),
@@ -23,7 +23,7 @@ pub(super) fn sentence(effect: &Effect) -> String {
         _ => String::new(),
     };
     format!(
-        "{} {verb}{ending} {}{from}{until}{}",
+        "{} {verb}{suffix} {}{from}{until}{}",
         listed(&subjects),
         right(effect),
         objects(effect)
@@ -44,11 +44,11 @@ pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
 
 /// Converts effects to JSON.
 pub(super) fn fields(effects: &[Effect]) -> Value {
-    let sample = |one: &Sample| json!({"First": one.first, "Count": one.count, "CountTruncated": one.is_truncated});
-    let one = |effect: &Effect| {
+    let sample_json = |sample: &Sample| json!({"First": sample.first, "Count": sample.count, "CountTruncated": sample.is_truncated});
+    let effect_json = |effect: &Effect| {
         json!({
             "Gain": effect.is_gain,
-            "Subjects": effect.subjects.as_ref().map(sample),
+            "Subjects": effect.subjects.as_ref().map(sample_json),
             "Verbs": effect.verbs,
             "Kind": effect.kind,
             "Names": effect.names,
@@ -56,10 +56,10 @@ pub(super) fn fields(effects: &[Effect]) -> Value {
             "Immediate": effect.from.is_none(),
             "From": display::expiry_field(effect.from.unwrap_or(0)),
             "Until": display::expiry_field(effect.until),
-            "Objects": effect.objects.as_ref().map(sample),
+            "Objects": effect.objects.as_ref().map(sample_json),
         })
     };
-    effects.iter().map(one).collect()
+    effects.iter().map(effect_json).collect()
 }
 
 #[cfg(test)]

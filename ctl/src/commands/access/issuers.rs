@@ -91,30 +91,30 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
 
 fn read_ca(file: &Path) -> Result<String, Failure> {
     let pem = read(file)?;
-    let wrong = |error| {
+    let invalid_pem = |error| {
         Failure::new(format_args!("expected only PEM certificates in {}: {error}", file.display()))
     };
-    coffer_pki::pem::pem_to_der(&pem).map_err(wrong)?;
+    coffer_pki::pem::pem_to_der(&pem).map_err(invalid_pem)?;
     Ok(pem)
 }
 
 fn read(file: &Path) -> Result<String, Failure> {
-    let failed =
+    let read_error =
         |error| Failure::new(format_args!("cannot read {}: {}", file.display(), os_error(&error)));
-    let bytes = plaintext::read_file(file, ISSUER_RESPONSE_BYTES_MAX).map_err(failed)?;
+    let bytes = plaintext::read_file(file, ISSUER_RESPONSE_BYTES_MAX).map_err(read_error)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn row(listed: ListedIssuer) -> Row {
-    let keys = match (listed.keys, listed.error.as_str()) {
-        (count, _) if listed.has_static_keys => format!("{count} given"),
+fn row(issuer: ListedIssuer) -> Row {
+    let keys = match (issuer.keys, issuer.error.as_str()) {
+        (count, _) if issuer.has_static_keys => format!("{count} given"),
         (0, "") => "not fetched yet".to_owned(),
         (count, "") => format!("{count} fetched"),
         (0, error) => format!("none: {error}"),
         (count, error) => format!("{count} kept: {error}"),
     };
     let Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim, audiences } =
-        listed.issuer.unwrap_or_default();
+        issuer.issuer.unwrap_or_default();
     let ca = if ca.is_some() { "own" } else { "system" }.to_owned();
     let private = is_private.to_string();
     let audiences = audiences.join(", ");

@@ -70,29 +70,29 @@ pub(super) async fn inspect(
     format: Option<&str>,
     names: &[SubjectName],
 ) -> Result<(), Failure> {
-    let shape = InspectFormat::parse(format)?;
-    let all = Client::connect(host).await?.subjects().await?;
-    let mut found = Vec::new();
+    let format = InspectFormat::parse(format)?;
+    let subjects = Client::connect(host).await?.subjects().await?;
+    let mut documents = Vec::new();
     let mut errors = Vec::new();
     for name in names {
-        match all.iter().find(|subject| subject.name == name.as_str()) {
-            Some(subject) => found.push(document(subject, &all)),
+        match subjects.iter().find(|subject| subject.name == name.as_str()) {
+            Some(subject) => documents.push(document(subject, &subjects)),
             None => errors.push(NotListed(name.clone())),
         }
     }
-    out::text(shape.render(found)?)?;
+    out::text(format.render(documents)?)?;
     exit::all(errors)
 }
 
-fn document(subject: &Subject, all: &[Subject]) -> Value {
-    let members = all.iter().filter(|one| one.groups.contains(&subject.name));
+fn document(subject: &Subject, subjects: &[Subject]) -> Value {
+    let members = subjects.iter().filter(|member| member.groups.contains(&subject.name));
     json!({
         "ID": subject.id,
         "Name": subject.name,
         "Type": kind(subject),
         "Bindings": display::fields(&subject.bindings),
         "Groups": subject.groups,
-        "Members": members.map(|one| one.name.as_str()).collect::<Vec<_>>(),
+        "Members": members.map(|member| member.name.as_str()).collect::<Vec<_>>(),
         "Logins": subject.logins,
         "Tokens": subject.tokens.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),
         "Sessions": subject.sessions,
@@ -120,10 +120,10 @@ pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Resu
 }
 
 fn holder_row(holder: RightHolder) -> Row {
-    let how = via(&holder);
+    let source = via(&holder);
     let binding = holder.binding.unwrap_or_default();
     let cells =
-        vec![holder.subject, binding.role, binding.names, display::expiry_cell(binding.until), how];
+        vec![holder.subject, binding.role, binding.names, display::expiry_cell(binding.until), source];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 

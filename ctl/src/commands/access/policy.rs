@@ -57,17 +57,17 @@ pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failu
 
 impl PolicySource {
     fn read(path: &Path) -> Result<Self, Failure> {
-        let is_input = path == Path::new("-");
-        let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
+        let is_stdin = path == Path::new("-");
+        let name = if is_stdin { "standard input".to_owned() } else { path.display().to_string() };
         // Read one extra byte, so that an oversized file is rejected rather than truncated.
         let limit = u64::try_from(POLICY_FILE_BYTES_MAX + 1).unwrap_or(u64::MAX);
         let mut bytes = Vec::new();
-        let read = if is_input {
+        let read_result = if is_stdin {
             io::stdin().take(limit).read_to_end(&mut bytes)
         } else {
             File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
         };
-        read.map_err(|error| {
+        read_result.map_err(|error| {
             Failure::new(format_args!("cannot read {name}: {}", human::os_error(&error)))
         })?;
         let text = String::from_utf8_lossy(&bytes).into_owned();
@@ -79,8 +79,8 @@ impl PolicySource {
     /// Runs this file's tests against `policy`, and returns one line per failure.
     fn failures_under(&self, policy: &Self) -> Vec<String> {
         let now = Timestamp::from_nanos(clock::now_ns().unsigned_abs());
-        let placed = |error: LineError| format!("{}: {error}", self.name);
-        policy.file.failures(&self.file, now).into_iter().map(placed).collect()
+        let with_file_name = |error: LineError| format!("{}: {error}", self.name);
+        policy.file.failures(&self.file, now).into_iter().map(with_file_name).collect()
     }
 }
 
@@ -95,22 +95,22 @@ async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Fa
 }
 
 fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failure> {
-    if let Some((name, line)) = tests.and_then(|one| Some((&one.name, one.file.first_fact_line()?)))
+    if let Some((name, line)) = tests.and_then(|source| Some((&source.name, source.file.first_fact_line()?)))
     {
         return Err(Failure::new(format_args!(
             "{name}: line {line}: a test file may contain only 'can' and 'cannot' lines"
         )));
     }
     let sources = || [policy].into_iter().chain(tests);
-    let all: usize = sources().map(|one| one.file.test_count()).sum();
-    if all == 0 {
+    let total: usize = sources().map(|source| source.file.test_count()).sum();
+    if total == 0 {
         return Err(Failure::new(
             "there is nothing to test. Add lines such as: can alice read secret/shop-db",
         ));
     }
-    let failures: Vec<_> = sources().flat_map(|one| one.failures_under(policy)).collect();
+    let failures: Vec<_> = sources().flat_map(|source| source.failures_under(policy)).collect();
     failures.iter().try_for_each(out::progress)?;
-    out::progress(format_args!("{} passed, {} failed.", all - failures.len(), failures.len()))?;
+    out::progress(format_args!("{} passed, {} failed.", total - failures.len(), failures.len()))?;
     if failures.is_empty() { Ok(()) } else { Err(Failure::silent(CODE_DIFFERS)) }
 }
 
@@ -130,21 +130,21 @@ async fn apply(
     index: Option<u64>,
     yes: bool,
 ) -> Result<(), Failure> {
-    let planned = plan(host, source).await?;
+    let plan = plan(host, source).await?;
     // The printed plan is the user's only warning of what will change, so stop if it cannot be
     // printed.
-    out::line(screen(&planned))
+    out::line(screen(&plan))
         .map_err(|error| Failure::new(format_args!("cannot show the plan: {error}")))?;
-    if planned.changes.is_empty() {
+    if plan.changes.is_empty() {
         return Ok(());
     }
-    if index.is_some_and(|index| index != planned.index) {
+    if index.is_some_and(|index| index != plan.index) {
         return Err(stale());
     }
-    if !planned.refusal.is_empty() {
+    if !plan.refusal.is_empty() {
         return Err(Failure::new("nothing was changed: you are not allowed to apply this plan"));
     }
-    if !yes && planned.changes.iter().any(|change| change.reduces_access) {
+    if !yes && plan.changes.iter().any(|change| change.reduces_access) {
         if !io::stdin().is_terminal() {
             return Err(Failure::new(
                 "nothing was changed: this plan removes access, and standard input is not a terminal; pass --yes to confirm",
@@ -156,10 +156,10 @@ async fn apply(
     }
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
-    match client.apply_policy(&source.text, planned.index).await {
+    match client.apply_policy(&source.text, plan.index).await {
         Ok(()) => Ok(out::progress("Applied.")?),
         Err(error) => {
-            let is_stale = |now: PolicyPlan| now.index != planned.index && !now.changes.is_empty();
+            let is_stale = |latest: PolicyPlan| latest.index != plan.index && !latest.changes.is_empty();
             Err(if client.plan_policy(&source.text).await.is_ok_and(is_stale) {
                 stale()
             } else {
@@ -208,17 +208,17 @@ fn summary(plan: &PolicyPlan) -> String {
     if plan.changes.is_empty() {
         return "No changes: access already matches the file.".to_owned();
     }
-    let taking = plan.changes.iter().filter(|change| change.reduces_access).count();
-    let all = count(u64::try_from(plan.changes.len()).unwrap_or(u64::MAX), "change", "changes");
-    format!("{all}, {taking} removing access. Index: {}", plan.index)
+    let removals = plan.changes.iter().filter(|change| change.reduces_access).count();
+    let changes = count(u64::try_from(plan.changes.len()).unwrap_or(u64::MAX), "change", "changes");
+    format!("{changes}, {removals} removing access. Index: {}", plan.index)
 }
 
 fn fields(plan: &PolicyPlan) -> Value {
     let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let change = |one: &FactChange| json!({"Before": non_empty(&one.before), "After": non_empty(&one.after), "ReducesAccess": one.reduces_access});
+    let change_json = |change: &FactChange| json!({"Before": non_empty(&change.before), "After": non_empty(&change.after), "ReducesAccess": change.reduces_access});
     json!({
         "Index": plan.index,
-        "Changes": plan.changes.iter().map(change).collect::<Value>(),
+        "Changes": plan.changes.iter().map(change_json).collect::<Value>(),
         "Effects": effects::fields(&plan.effects),
         "MoreEffects": plan.has_more_effects,
         "Notes": plan.notes,

@@ -48,38 +48,38 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(request.id)?);
     }
-    let next = if approvers.is_empty() {
+    let next_step = if approvers.is_empty() {
         let subject = request.binding.clone().unwrap_or_default().subject;
         format!(
             "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
             format_duration(duration_secs)
         )
     } else {
-        let who = approvers.join(", ");
+        let approver_list = approvers.join(", ");
         let until = human::to_the_second(request.until);
         format!(
-            "The request expires at {until} and can be approved by: {who}. Send them:\n\n    coffer access approve {}",
+            "The request expires at {until} and can be approved by: {approver_list}. Send them:\n\n    coffer access approve {}",
             request.id
         )
     };
-    Ok(out::line(format_args!("{}\n{next}", screen(&request)))?)
+    Ok(out::line(format_args!("{}\n{next_step}", screen(&request)))?)
 }
 
 async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut requests = Client::connect(host).await?.requests().await?;
-    requests.sort_by_key(|one| std::cmp::Reverse(one.until));
+    requests.sort_by_key(|request| std::cmp::Reverse(request.until));
     let rows = requests.iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)?;
-    for one in requests.iter().filter(|one| format == Format::Table && one.status == "open") {
-        out::line(format_args!("\n{} adds:\n  {}", one.id, additions(one).join("\n  ")))?;
+    for request in requests.iter().filter(|request| format == Format::Table && request.status == "open") {
+        out::line(format_args!("\n{} adds:\n  {}", request.id, additions(request).join("\n  ")))?;
     }
     Ok(())
 }
 
 fn row(request: &AccessRequest) -> Row {
     let binding = request.binding.clone().unwrap_or_default();
-    let adds = if request.status == "open" { additions(request).join("; ") } else { String::new() };
+    let additions_text = if request.status == "open" { additions(request).join("; ") } else { String::new() };
     let cells = vec![
         request.id.clone(),
         binding.subject,
@@ -90,7 +90,7 @@ fn row(request: &AccessRequest) -> Row {
         request.reason.clone(),
         request.closed_by.clone(),
         human::to_the_second(request.until),
-        adds,
+        additions_text,
     ];
     Row { cells, labels: Labels::new(), mark: "" }
 }
@@ -98,8 +98,8 @@ fn row(request: &AccessRequest) -> Row {
 /// Shows a role request and then approves it. If the request is no longer open, the managers reject
 /// the approval and explain why.
 async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
-    let all = Client::connect(host).await?.requests().await?;
-    if let Some(request) = all.iter().find(|one| one.id == id.as_str() && one.status == "open") {
+    let requests = Client::connect(host).await?.requests().await?;
+    if let Some(request) = requests.iter().find(|request| request.id == id.as_str() && request.status == "open") {
         out::progress(screen(request))?;
         // The approver usually pastes this command from the requester, so require confirmation
         // after showing what it grants.

@@ -52,7 +52,7 @@ fn to_json(role: Role) -> Value {
 }
 
 fn cell(role: Role, kind: Kind) -> String {
-    let letter = |verb: &Verb| match verb {
+    let abbreviate = |verb: &Verb| match verb {
         Verb::See => "s",
         Verb::Read => "r",
         Verb::Use => "u",
@@ -60,6 +60,6 @@ fn cell(role: Role, kind: Kind) -> String {
         Verb::Remove => "x",
         Verb::Register => "g",
     };
-    let held: Vec<_> = Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(letter).collect();
-    if held.is_empty() { "-".to_owned() } else { held.join(" ") }
+    let verbs: Vec<_> = Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(abbreviate).collect();
+    if verbs.is_empty() { "-".to_owned() } else { verbs.join(" ") }
 }

@@ -70,33 +70,33 @@ async fn add(
     let addr = addr.clone().unwrap_or_default();
     let login =
         NewLogin { name: name.to_string(), binding: binding.clone(), addr, method: Some(method) };
-    let known = client.subjects().await?.into_iter().find(|one| one.name == name.as_str());
-    let shared = known.as_ref().map(shared_rights);
+    let existing = client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
+    let shared_note = existing.as_ref().map(shared_rights);
     let added = client.add_login(login).await?;
     let Some(binding) = binding else {
         let advice = || format!("To grant {name} a role: coffer access grant {name} ROLE NAMES");
-        return Ok((added, shared.unwrap_or_else(advice)));
+        return Ok((added, shared_note.unwrap_or_else(advice)));
     };
     // Ignore errors from this dry run. A new token can be shown only once, and failing now would
     // lose it.
     let reach = client.grant(&binding, true).await.as_ref().map(match_summary).unwrap_or_default();
-    let granted = format!("{name} is {}. {reach}", display::role_over_names(&binding));
-    Ok((added, [granted].into_iter().chain(shared).collect::<Vec<_>>().join("\n")))
+    let summary = format!("{name} is {}. {reach}", display::role_over_names(&binding));
+    Ok((added, [summary].into_iter().chain(shared_note).collect::<Vec<_>>().join("\n")))
 }
 
 /// Describes an existing identity's logins and roles. All logins of an identity have the same
 /// permissions, so a pipeline that needs different ones should use a separate identity.
-fn shared_rights(known: &Subject) -> String {
-    let logins = known.logins.iter().map(|login| format!("logs in with {login}"));
-    let tokens = known.tokens.iter().map(|token| format!("logs in with token {}", token.id));
-    let roles = known.bindings.iter().map(|one| format!("is {}", display::role_over_names(one)));
-    let groups = known.groups.iter().map(|group| format!("is in the group {group}"));
-    let name = &known.name;
+fn shared_rights(subject: &Subject) -> String {
+    let logins = subject.logins.iter().map(|login| format!("logs in with {login}"));
+    let tokens = subject.tokens.iter().map(|token| format!("logs in with token {}", token.id));
+    let roles = subject.bindings.iter().map(|binding| format!("is {}", display::role_over_names(binding)));
+    let groups = subject.groups.iter().map(|group| format!("is in the group {group}"));
+    let name = &subject.name;
     let first =
         format!("Note: {name} already exists, and all of its logins share the same permissions.");
-    let had =
+    let facts =
         logins.chain(tokens).chain(roles).chain(groups).map(|fact| format!("  {name} {fact}"));
-    [first].into_iter().chain(had).collect::<Vec<_>>().join("\n")
+    [first].into_iter().chain(facts).collect::<Vec<_>>().join("\n")
 }
 
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
@@ -106,57 +106,57 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
     let ProgramArgs { name, names, role, .. } = &args.program;
     let secret =
-        names.as_ref().map(Names::as_str).filter(|one| !one.ends_with('*')).unwrap_or("NAME");
-    let all = Client::connect(host).await?.issuers().await?.into_iter();
-    let mut all = all.filter_map(|listed| Some((listed.issuer?, listed.has_static_keys)));
+        names.as_ref().map(Names::as_str).filter(|pattern| !pattern.ends_with('*')).unwrap_or("NAME");
+    let issuers = Client::connect(host).await?.issuers().await?.into_iter();
+    let mut issuers = issuers.filter_map(|listed| Some((listed.issuer?, listed.has_static_keys)));
     let (issuer, has_static_keys) =
-        all.find(|(one, _)| one.name == login.issuer().as_str()).unwrap_or_default();
+        issuers.find(|(issuer, _)| issuer.name == login.issuer().as_str()).unwrap_or_default();
     // Say how the issuer is verified, because another admin may have added it under a well-known
     // name but with custom keys or a custom CA.
-    let trusted = match issuer.ca {
+    let trust_note = match issuer.ca {
         _ if has_static_keys => ", with keys supplied by an admin",
         Some(_) => ", with a CA supplied by an admin",
         None => "",
     };
-    let work = match role {
+    let command = match role {
         Some(role) if !role.has(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
         Some(_) | None => {
             format!("coffer exec --secret VALUE={} -- ./your-command", quoted(secret))
         }
     };
-    let job = job(&added, &issuer.kind, &login, name.as_str(), &work);
+    let job = job(&added, &issuer.kind, &login, name.as_str(), &command);
     Ok(out::line(format_args!(
-        "{name} logs in with: {login}\nThe issuer is {}{trusted}.\n{rights}\n\n{job}",
+        "{name} logs in with: {login}\nThe issuer is {}{trust_note}.\n{rights}\n\n{job}",
         issuer.url
     ))?)
 }
 
 /// Returns instructions for configuring a CI job or pod to log in with this kind of issuer.
-fn job(added: &AddedLogin, kind: &str, by: &JwtLogin, name: &str, work: &str) -> String {
+fn job(added: &AddedLogin, kind: &str, jwt: &JwtLogin, name: &str, command: &str) -> String {
     let AddedLogin { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
-    let environment = by.claim("environment").map(|name| format!("environment: {name}\n    "));
+    let environment = jwt.claim("environment").map(|name| format!("environment: {name}\n    "));
     let environment = environment.unwrap_or_default();
     match IssuerKind::parse(kind) {
         Ok(IssuerKind::GitHub) => format!(
             "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
              {environment}permissions:\n      id-token: write\n      contents: read\n    \
-             steps:\n      - run: {login}\n      - run: {work}"
+             steps:\n      - run: {login}\n      - run: {command}"
         ),
         Ok(IssuerKind::GitLab) => format!(
             "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
              {environment}id_tokens:\n      {JWT_VARIABLE}:\n        aud: {audience}\n    \
-             script:\n      - {login}\n      - {work}"
+             script:\n      - {login}\n      - {command}"
         ),
         Ok(IssuerKind::Kubernetes) => format!(
             "Give the pod this volume, and mount it at {POD_FOLDER}:\n\n    \
              - name: coffer\n      projected:\n        sources:\n          - serviceAccountToken:\n              \
              path: jwt\n              audience: {audience}\n              expirationSeconds: 600\n\n\
-             Then run this in the pod:\n\n    {login}\n    {work}"
+             Then run this in the pod:\n\n    {login}\n    {command}"
         ),
         Ok(IssuerKind::Oidc) => format!("{name} can log in now:\n\n    coffer login {line} --oidc"),
         Ok(IssuerKind::Jwt) | Err(_) => format!(
-            "Have the program get a JWT with the audience {audience}, and run:\n\n    {login} --jwt-file FILE\n    {work}"
+            "Have the program get a JWT with the audience {audience}, and run:\n\n    {login} --jwt-file FILE\n    {command}"
         ),
     }
 }
@@ -197,33 +197,33 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
 /// Returns all tokens, each with the name of its identity.
 async fn tokens(client: &Client) -> Result<Vec<(String, AccessToken)>, Failure> {
     let subjects = client.subjects().await?.into_iter();
-    Ok(subjects.flat_map(|one| std::iter::repeat(one.name).zip(one.tokens)).collect())
+    Ok(subjects.flat_map(|subject| std::iter::repeat(subject.name).zip(subject.tokens)).collect())
 }
 
 async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let row = |(identity, token): (String, AccessToken)| {
-        let gone = if token.until <= clock::now_ns() { " (expired)" } else { "" };
-        let expires = format!("{}{gone}", human::to_the_second(token.until));
+    let to_row = |(identity, token): (String, AccessToken)| {
+        let suffix = if token.until <= clock::now_ns() { " (expired)" } else { "" };
+        let expires = format!("{}{suffix}", human::to_the_second(token.until));
         let from =
             if token.from.is_empty() { "anywhere".to_owned() } else { token.from.join(", ") };
-        let used = display::day(token.used_at).unwrap_or_else(|| "never".to_owned());
+        let last_used = display::day(token.used_at).unwrap_or_else(|| "never".to_owned());
         Row {
-            cells: vec![token.id, identity, expires, used, from],
+            cells: vec![token.id, identity, expires, last_used, from],
             labels: Labels::new(),
             mark: "",
         }
     };
-    let rows = tokens(&Client::connect(host).await?).await?.into_iter().map(row).collect();
+    let rows = tokens(&Client::connect(host).await?).await?.into_iter().map(to_row).collect();
     Listing { columns: TOKEN_COLUMNS, rows }.print(&format)
 }
 
 async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let all = tokens(&client).await?;
+    let tokens = tokens(&client).await?;
     let mut missing = Vec::new();
     for id in ids {
-        let Some((name, _)) = all.iter().find(|(_, token)| token.id == *id) else {
+        let Some((name, _)) = tokens.iter().find(|(_, token)| token.id == *id) else {
             let is_secret = id.starts_with("coffer_");
             missing.push(if is_secret {
                 RemoveError::TokenInsteadOfId

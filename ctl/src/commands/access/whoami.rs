@@ -21,127 +21,127 @@ const NEXT_LINE: &str = "\n           ";
 /// Shows the caller's identity, login and bindings.
 pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Failure> {
     let format = LineFormat::parse(format)?;
-    let own = Client::connect(host).await?.who_am_i().await?;
+    let caller = Client::connect(host).await?.who_am_i().await?;
     let context = host.context().map_or(LOCAL, |context| context.name.as_str());
-    Ok(out::line(format.render(&fields(&own, context), || screen(&own, context))?)?)
+    Ok(out::line(format.render(&fields(&caller, context), || screen(&caller, context))?)?)
 }
 
-fn screen(own: &WhoAmIResponse, context: &str) -> String {
-    let identity = match own.identity.as_str() {
-        "" if own.is_root => "root".to_owned(),
+fn screen(caller: &WhoAmIResponse, context: &str) -> String {
+    let identity = match caller.identity.as_str() {
+        "" if caller.is_root => "root".to_owned(),
         "" => "none".to_owned(),
-        name if own.is_suspended => format!("{name} (suspended)"),
+        name if caller.is_suspended => format!("{name} (suspended)"),
         name => name.to_owned(),
     };
-    let with_end = |text: &str, until: i64| match until {
+    let with_expiry = |text: &str, until: i64| match until {
         0 => text.to_owned(),
         until => format!("{text}, until {}", display::expiry_cell(until)),
     };
-    let groups = if own.groups.is_empty() { "none".to_owned() } else { own.groups.join(", ") };
-    let limits = own.limits.iter().map(|limit| {
+    let groups = if caller.groups.is_empty() { "none".to_owned() } else { caller.groups.join(", ") };
+    let limits = caller.limits.iter().map(|limit| {
         format!(
             "{} of {} {} left, one more every {} s",
             limit.remaining, limit.burst, limit.operation, limit.every_secs
         )
     });
-    let limits = if own.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
+    let limits = if caller.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
     format!(
         "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}\nLimits:    {}",
-        with_end(&identity, own.identity_until),
-        with_end(&own.login, own.session_until),
-        own.cluster_id,
-        rights(own).join(NEXT_LINE),
+        with_expiry(&identity, caller.identity_until),
+        with_expiry(&caller.login, caller.session_until),
+        caller.cluster_id,
+        rights(caller).join(NEXT_LINE),
         limits.join(NEXT_LINE)
     )
 }
 
-fn rights(own: &WhoAmIResponse) -> Vec<String> {
-    if own.is_root {
+fn rights(caller: &WhoAmIResponse) -> Vec<String> {
+    if caller.is_root {
         return vec!["all (root has full access on a manager)".to_owned()];
     }
-    if own.bindings.is_empty() {
+    if caller.bindings.is_empty() {
         return vec!["none: ask an admin to run 'coffer access grant'".to_owned()];
     }
-    let lines = own.bindings.iter().map(|binding| match display::role_over_names(binding) {
-        what if binding.subject == own.identity => what,
-        what => format!("{what}, via group {}", binding.subject),
+    let lines = caller.bindings.iter().map(|binding| match display::role_over_names(binding) {
+        description if binding.subject == caller.identity => description,
+        description => format!("{description}, via group {}", binding.subject),
     });
     lines.collect()
 }
 
-fn fields(own: &WhoAmIResponse, context: &str) -> Value {
-    let limits = own.limits.iter().map(|limit| {
+fn fields(caller: &WhoAmIResponse, context: &str) -> Value {
+    let limits = caller.limits.iter().map(|limit| {
         json!({"Operation": limit.operation, "Remaining": limit.remaining, "Burst": limit.burst, "IntervalSeconds": limit.every_secs})
     });
     json!({
-        "Identity": own.identity,
-        "Login": own.login,
+        "Identity": caller.identity,
+        "Login": caller.login,
         "Context": context,
-        "ClusterID": own.cluster_id,
-        "Root": own.is_root,
-        "Suspended": own.is_suspended,
-        "Groups": own.groups,
-        "Bindings": display::fields(&own.bindings),
+        "ClusterID": caller.cluster_id,
+        "Root": caller.is_root,
+        "Suspended": caller.is_suspended,
+        "Groups": caller.groups,
+        "Bindings": display::fields(&caller.bindings),
         "Limits": limits.collect::<Vec<_>>(),
-        "SessionUntil": display::expiry_field(own.session_until),
-        "IdentityUntil": display::expiry_field(own.identity_until),
+        "SessionUntil": display::expiry_field(caller.session_until),
+        "IdentityUntil": display::expiry_field(caller.identity_until),
     })
 }
 
 /// Prints `yes` or `no`, and sets the exit code to match.
 pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let answer = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
+    let response = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
     let subject = match &args.subject {
         Some(subject) => subject.to_string(),
-        None if answer.allowed || !args.explain => String::new(),
+        None if response.allowed || !args.explain => String::new(),
         None => client.who_am_i().await?.identity,
     };
-    let reason = args.explain.then(|| explanation(&answer, args.right.parts(), &subject));
+    let reason = args.explain.then(|| explanation(&response, args.right.parts(), &subject));
     // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
     // result.
     if args.format.is_json() {
-        let allowed = answer.allowed;
-        let services = &answer.services;
+        let allowed = response.allowed;
+        let services = &response.services;
         out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;
     } else {
-        out::progress(if answer.allowed { "yes" } else { "no" })?;
+        out::progress(if response.allowed { "yes" } else { "no" })?;
         reason.into_iter().try_for_each(out::progress)?;
-        if args.explain && !answer.services.is_empty() {
-            let services = answer.services.join(", ");
+        if args.explain && !response.services.is_empty() {
+            let services = response.services.join(", ");
             out::progress(format_args!("A new value would reach these services: {services}."))?;
         }
     }
-    if answer.allowed { Ok(()) } else { Err(Failure::silent(CODE_NO)) }
+    if response.allowed { Ok(()) } else { Err(Failure::silent(CODE_NO)) }
 }
 
 fn explanation(
-    answer: &CanIResponse,
+    response: &CanIResponse,
     (verb, kind, name): (Verb, Kind, &str),
     subject: &str,
 ) -> String {
-    match (&answer.binding, answer.allowed) {
+    match (&response.binding, response.allowed) {
         (Some(binding), true) => {
             return format!("{} is {}.", binding.subject, display::role_over_names(binding));
         }
         (None, true) => return "Root on a manager always has full access.".to_owned(),
         (_, false) => {}
     }
-    let Some(smallest) = answer.roles.first() else {
+    let Some(smallest_role) = response.roles.first() else {
         return format!(
             "No role has the '{verb}' permission on {kind}; see 'coffer access roles'."
         );
     };
-    let (over, names) = match (kind.has_names(), verb) {
+    let (scope, names) = match (kind.has_names(), verb) {
         (true, _) => (name, name),
         (false, Verb::See) => ("any names", "PREFIX-*"),
         (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove | Verb::Register) => ("*", "*"),
     };
     let subject = if subject.is_empty() { "IDENTITY" } else { subject };
-    let granters = answer.granters.iter().map(String::as_str).chain(["root on a manager"]);
+    let granters = response.granters.iter().map(String::as_str).chain(["root on a manager"]);
     format!(
-        "This requires one of these roles over {over}: {}.\nWho can grant it: {}.\n\n    coffer access grant {subject} {smallest} '{names}'",
-        answer.roles.join(", "),
+        "This requires one of these roles over {scope}: {}.\nWho can grant it: {}.\n\n    coffer access grant {subject} {smallest_role} '{names}'",
+        response.roles.join(", "),
         granters.collect::<Vec<_>>().join(", ")
     )
 }
@@ -153,9 +153,9 @@ mod tests {
     #[test]
     fn denial_lists_required_roles_and_granters() {
         let roles = ["reader", "admin"].map(str::to_owned).to_vec();
-        let no = CanIResponse { roles, granters: vec!["lea".to_owned()], ..Default::default() };
+        let denial = CanIResponse { roles, granters: vec!["lea".to_owned()], ..Default::default() };
         assert_eq!(
-            explanation(&no, (Verb::Read, Kind::Secret, "shop-db"), "bob"),
+            explanation(&denial, (Verb::Read, Kind::Secret, "shop-db"), "bob"),
             "This requires one of these roles over shop-db: reader, admin.\nWho can grant it: lea, root on a manager.\n\n    coffer access grant bob reader 'shop-db'"
         );
         assert_eq!(

@@ -44,13 +44,13 @@ pub(super) async fn summarize(
     format: Option<&str>,
 ) -> Result<(), Failure> {
     let format = Format::parse(format, false)?;
-    let wanted = query.objects.clone();
-    let mut answers = Client::connect(host).await?.audit(query).await?;
+    let references = query.objects.clone();
+    let mut stream = Client::connect(host).await?.audit(query).await?;
     let mut summary = Summary::default();
     let mut outcome = Ok(());
-    while let Some(answer) = answers.next().await? {
-        match answer {
-            Some(Answer::Record(one)) => summary.add(&one, &wanted),
+    while let Some(message) = stream.next().await? {
+        match message {
+            Some(Answer::Record(record)) => summary.add(&record, &references),
             Some(Answer::Notice(text)) => drop(summary.gaps.insert(text)),
             Some(Answer::Missing(text)) => {
                 summary.gaps.insert(text);
@@ -67,17 +67,17 @@ pub(super) async fn summarize(
 }
 
 impl Summary {
-    fn add(&mut self, one: &AuditRecord, wanted: &[String]) {
-        let is_wanted =
-            |text: &String| wanted.iter().any(|wanted| Folded::of(wanted) == Folded::of(text));
+    fn add(&mut self, record: &AuditRecord, references: &[String]) {
+        let is_requested =
+            |text: &String| references.iter().any(|reference| Folded::of(reference) == Folded::of(text));
         // A secret that was queried by an old name is listed under its current one.
-        let is_alone = one.objects.len() == 1;
-        let objects = one
+        let is_only_object = record.objects.len() == 1;
+        let objects = record
             .objects
             .iter()
-            .filter(|object| is_alone || is_wanted(&object.name) || is_wanted(&object.id));
+            .filter(|object| is_only_object || is_requested(&object.name) || is_requested(&object.id));
         // One call can read several versions.
-        let mut versions: BTreeSet<u64> = match &one.open {
+        let mut versions: BTreeSet<u64> = match &record.open {
             Some(open) => [open.version].into(),
             None => objects.map(|object| object.version.into()).collect(),
         };
@@ -85,14 +85,14 @@ impl Summary {
             versions.insert(0);
         }
         for version in versions {
-            self.count(one, version);
+            self.count(record, version);
         }
     }
 
-    fn count(&mut self, one: &AuditRecord, version: u64) {
-        let mut reader = record::who(one);
-        let mut node = record::host(one);
-        if let Some(open) = one.open.as_ref().filter(|open| !open.gap.is_empty()) {
+    fn count(&mut self, record: &AuditRecord, version: u64) {
+        let mut reader = record::who(record);
+        let mut node = record::host(record);
+        if let Some(open) = record.open.as_ref().filter(|open| !open.gap.is_empty()) {
             let text =
                 format!("opens of v{version} by {reader} on {node} may be missing: {}", open.gap);
             if self.gaps.len() < LINES_MAX {
@@ -100,13 +100,13 @@ impl Summary {
             }
             return;
         }
-        let access = match one.call.rsplit('/').next() {
-            _ if one.outcome != 0 => "refused",
+        let access = match record.call.rsplit('/').next() {
+            _ if record.outcome != 0 => "refused",
             Some("CreateService" | "UpdateService") => "granted",
             Some("Copy") => "copied",
             _ => "read",
         };
-        if let Some(service) = one.objects.first().filter(|_| access == "granted") {
+        if let Some(service) = record.objects.first().filter(|_| access == "granted") {
             reader = format!(
                 "{reader} to service/{}",
                 if service.name.is_empty() { &service.id } else { &service.name }
@@ -117,12 +117,12 @@ impl Summary {
         {
             (reader, node) = ("(others)".to_owned(), "-".to_owned());
         }
-        let line = self.lines.entry((reader, node, version, access)).or_insert((0, one.at, one.at));
-        *line = (line.0.saturating_add(one.times), line.1.min(one.at), line.2.max(one.at));
+        let line = self.lines.entry((reader, node, version, access)).or_insert((0, record.at, record.at));
+        *line = (line.0.saturating_add(record.times), line.1.min(record.at), line.2.max(record.at));
     }
 
     fn listing(&self, now: i64) -> Listing {
-        let row =
+        let to_row =
             |((reader, node, version, access), (times, first, last)): (&Key, &(u64, i64, i64))| {
                 let version = if *version == 0 { "-".to_owned() } else { version.to_string() };
                 let cells = vec![
@@ -137,6 +137,6 @@ impl Summary {
                 ];
                 Row { cells, labels: Labels::new(), mark: "" }
             };
-        Listing { columns: COLUMNS, rows: self.lines.iter().map(row).collect() }
+        Listing { columns: COLUMNS, rows: self.lines.iter().map(to_row).collect() }
     }
 }

@@ -82,7 +82,7 @@ fn plain(record: &AuditRecord) -> String {
 
 pub(super) fn fields(record: &AuditRecord) -> Value {
     // Use null when there is no caller, since UID 0 would mean root.
-    let called = |number: u32| (!has_no_caller(record)).then_some(number);
+    let if_caller = |number: u32| (!has_no_caller(record)).then_some(number);
     let open = record.open.as_ref();
     let service = service(record);
     let object = record.objects.first();
@@ -92,14 +92,14 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
         "Number": record.number,
         "Time": human::rfc3339_fixed(record.at),
         "Who": who(record),
-        "UID": called(record.uid),
-        "PID": called(record.pid),
+        "UID": if_caller(record.uid),
+        "PID": if_caller(record.pid),
         "Call": record.call,
         "Outcome": outcome(record),
-        "Objects": record.objects.iter().map(|one| &one.id).collect::<Vec<_>>(),
-        "ObjectNames": record.objects.iter().map(|one| &one.name).collect::<Vec<_>>(),
-        "Object": object.map_or("", |one| &one.id),
-        "ObjectName": object.map_or("", |one| &one.name),
+        "Objects": record.objects.iter().map(|object| &object.id).collect::<Vec<_>>(),
+        "ObjectNames": record.objects.iter().map(|object| &object.name).collect::<Vec<_>>(),
+        "Object": object.map_or("", |object| &object.id),
+        "ObjectName": object.map_or("", |object| &object.name),
         "RequestID": record.request_id,
         "Index": record.index,
         "Node": record.node,
@@ -114,10 +114,10 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
         "Address": record.address,
         "Note": record.note,
         "Task": open.map_or("", |open| &open.task),
-        "Service": service.map_or("", |one| &one.id),
-        "ServiceName": service.map_or("", |one| &one.name),
-        "Version": open.map(|open| open.version).or_else(|| object.map(|one| one.version.into()).filter(|number| *number != 0)),
-        "Versions": record.objects.iter().map(|one| (one.version != 0).then_some(one.version)).collect::<Vec<_>>(),
+        "Service": service.map_or("", |service| &service.id),
+        "ServiceName": service.map_or("", |service| &service.name),
+        "Version": open.map(|open| open.version).or_else(|| object.map(|object| object.version.into()).filter(|number| *number != 0)),
+        "Versions": record.objects.iter().map(|object| (object.version != 0).then_some(object.version)).collect::<Vec<_>>(),
         "Reader": open.map_or("", |open| &open.reader),
         "Gap": open.map_or("", |open| &open.gap),
         "LoginUser": record.login_user,
@@ -152,9 +152,9 @@ mod tests {
             ["lea", "session 3f", "lea admin *", "sub=x"].map(str::to_owned);
         let mut open =
             AuditRecord { call: "open".into(), outcome: 7, times: 70, pid: 0, ..root.clone() };
-        let opened = open.open.get_or_insert_default();
-        (opened.task, opened.program) = ("t".repeat(25), "/bin/cat".into());
-        (opened.service, opened.version) = (Some(object("s", "web")), 3);
+        let details = open.open.get_or_insert_default();
+        (details.task, details.program) = ("t".repeat(25), "/bin/cat".into());
+        (details.service, details.version) = (Some(object("s", "web")), 3);
         for (record, expected) in [
             (root.clone(), "root@one 0 7 Secrets/Create OK db"),
             (

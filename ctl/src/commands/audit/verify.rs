@@ -23,11 +23,11 @@ pub(super) async fn verify(
     if checkpoints.is_empty() && !since.is_empty() {
         return Err(Failure::new("--since is empty; pass the output of 'coffer audit checkpoint'"));
     }
-    let answer = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
-    if answer.logs.is_empty() && answer.problems.is_empty() {
+    let response = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
+    if response.logs.is_empty() && response.problems.is_empty() {
         return Err(Failure::new("cofferd returned no result, so nothing was verified"));
     }
-    for log in &answer.logs {
+    for log in &response.logs {
         let fields = json!({
             "Node": log.node,
             "Hostname": log.hostname,
@@ -40,10 +40,10 @@ pub(super) async fn verify(
         });
         out::line(format.render(&fields, || out::printable(&plain(log)))?)?;
     }
-    for text in &answer.past {
+    for text in &response.past {
         out::error_line(format_args!("earlier: {}", out::printable(text)));
     }
-    fail_with(&answer.problems)
+    fail_with(&response.problems)
 }
 
 fn records(log: &VerifiedLog) -> u64 {
@@ -52,7 +52,7 @@ fn records(log: &VerifiedLog) -> u64 {
 
 fn plain(log: &VerifiedLog) -> String {
     let VerifiedLog { hostname, log: name, first, first_at, last, is_intact, .. } = log;
-    let held = match records(log) {
+    let retained = match records(log) {
         0 => "0 records".to_owned(),
         1 => "1 record".to_owned(),
         count => format!("{count} records, {first} to {last}"),
@@ -68,19 +68,19 @@ fn plain(log: &VerifiedLog) -> String {
         ),
     };
     format!(
-        "{hostname} {name}: {held}, {}{dropped}",
+        "{hostname} {name}: {retained}, {}{dropped}",
         if *is_intact { "chain intact" } else { "CHAIN BROKEN" }
     )
 }
 
 pub(super) async fn checkpoint(host: &Host, format: JsonArgs) -> Result<(), Failure> {
-    let answer = Client::connect(host).await?.checkpoint_audit().await?;
+    let response = Client::connect(host).await?.checkpoint_audit().await?;
     if format.is_json() {
-        out::line(json!({ "Checkpoints": answer.lines, "Problems": answer.problems }))?;
+        out::line(json!({ "Checkpoints": response.lines, "Problems": response.problems }))?;
     } else {
-        answer.lines.iter().try_for_each(|line| out::line(out::printable(line)))?;
+        response.lines.iter().try_for_each(|line| out::line(out::printable(line)))?;
     }
-    fail_with(&answer.problems)
+    fail_with(&response.problems)
 }
 
 fn fail_with(problems: &[String]) -> Result<(), Failure> {

@@ -66,8 +66,8 @@ fn typed(
     if !io::stdin().is_terminal() {
         return Err(BackupError::NoPassphrase.into());
     }
-    let typed = ask().map_err(ReadError::from)?;
-    if typed.is_empty() { Err(BackupError::NoPassphrase.into()) } else { Ok(typed) }
+    let passphrase = ask().map_err(ReadError::from)?;
+    if passphrase.is_empty() { Err(BackupError::NoPassphrase.into()) } else { Ok(passphrase) }
 }
 
 /// Reads a passphrase file, stripping trailing newlines.
@@ -87,11 +87,11 @@ fn recipients_of(path: &Path) -> Result<Vec<String>, BackupError> {
     let bytes = read(path)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| BackupError::NotText { file: file() })?;
     let lines = text.lines().map(str::trim);
-    let wanted: Vec<String> = lines
+    let recipients: Vec<String> = lines
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .map(str::to_owned)
         .collect();
-    if wanted.is_empty() { Err(BackupError::Empty { file: file() }) } else { Ok(wanted) }
+    if recipients.is_empty() { Err(BackupError::Empty { file: file() }) } else { Ok(recipients) }
 }
 
 /// Reads a small file into a fixed-size buffer, since reallocating would leave copies in memory.

@@ -45,16 +45,16 @@ impl Target {
                 Ok(Self::Stdout)
             };
         }
-        let exists = || BackupError::Exists { file: path.display().to_string() };
+        let exists_error = || BackupError::Exists { file: path.display().to_string() };
         if path.symlink_metadata().is_ok() {
-            return Err(exists());
+            return Err(exists_error());
         }
-        let mut part = path.as_os_str().to_owned();
-        part.push(".part");
-        let part = PathBuf::from(part);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
-        let file = file.map_err(|error| write_error(&part, &error))?;
-        Ok(Self::File(PartialFile { file, part, path: path.to_owned(), is_done: false }))
+        let mut part_path = path.as_os_str().to_owned();
+        part_path.push(".part");
+        let part_path = PathBuf::from(part_path);
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part_path);
+        let file = file.map_err(|error| write_error(&part_path, &error))?;
+        Ok(Self::File(PartialFile { file, part: part_path, path: path.to_owned(), is_done: false }))
     }
 
     pub(super) fn is_stdout(&self) -> bool {
@@ -64,7 +64,7 @@ impl Target {
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         match self {
             Self::Stdout => io::stdout().lock().write_all(bytes),
-            Self::File(draft) => draft.file.write_all(bytes),
+            Self::File(partial) => partial.file.write_all(bytes),
         }
         .map_err(|error| write_error(self.path(), &error))
     }
@@ -73,7 +73,7 @@ impl Target {
     pub(super) fn finish(mut self) -> Result<String, BackupError> {
         match &mut self {
             Self::Stdout => io::stdout().lock().flush(),
-            Self::File(draft) => draft.finish(),
+            Self::File(partial) => partial.finish(),
         }
         .map_err(|error| write_error(self.path(), &error))?;
         Ok(self.path().display().to_string())
@@ -82,7 +82,7 @@ impl Target {
     fn path(&self) -> &Path {
         match self {
             Self::Stdout => Path::new("standard output"),
-            Self::File(draft) => &draft.path,
+            Self::File(partial) => &partial.path,
         }
     }
 }

@@ -140,9 +140,9 @@ async fn watch(
     mut status: CertAuthorityStatus,
 ) -> Result<CertAuthorityStatus, Failure> {
     let mut progress = ProgressLine::on_stdout();
-    let mut shown = None;
+    let mut last_heading = None;
     while let Some((heading, _)) = phase_texts(status.phase()) {
-        if shown.replace(heading) != Some(heading) {
+        if last_heading.replace(heading) != Some(heading) {
             out::progress(heading)?;
         }
         if status.needs_operator {
@@ -186,12 +186,12 @@ fn append_obstacles(page: &mut Page, status: &CertAuthorityStatus) {
     if !status.waiting_for.is_empty() {
         page.line(Tone::Plain, "Waiting for:");
     }
-    for obstacle in &status.waiting_for {
-        page.entry(Tone::Plain, "  - ", obstacle);
+    for blocker in &status.waiting_for {
+        page.entry(Tone::Plain, "  - ", blocker);
     }
-    let listed = u64::try_from(status.waiting_for.len()).unwrap_or(u64::MAX);
-    if status.waiting_count > listed {
-        page.line(Tone::Faint, &format!("  and {} more", status.waiting_count - listed));
+    let listed_count = u64::try_from(status.waiting_for.len()).unwrap_or(u64::MAX);
+    if status.waiting_count > listed_count {
+        page.line(Tone::Faint, &format!("  and {} more", status.waiting_count - listed_count));
     }
     if status.needs_operator {
         advice.lines().for_each(|line| page.line(Tone::Warning, line));

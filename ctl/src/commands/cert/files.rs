@@ -26,12 +26,12 @@ impl Destination {
     pub(super) fn prepare(path: &Path, may_replace: bool) -> Result<Self, WriteError> {
         let is_new = !path.exists();
         let directory = lock(path).map_err(|error| WriteError::new(path, &error))?;
-        let mut this = Self { path: path.to_owned(), directory, is_new, drafts: Vec::new() };
+        let mut destination = Self { path: path.to_owned(), directory, is_new, drafts: Vec::new() };
         for (name, mode) in FILES {
-            let draft = this.create_draft(name, mode, may_replace);
-            this.drafts.push(draft.map_err(|error| WriteError::new(&path.join(name), &error))?);
+            let draft = destination.create_draft(name, mode, may_replace);
+            destination.drafts.push(draft.map_err(|error| WriteError::new(&path.join(name), &error))?);
         }
-        Ok(this)
+        Ok(destination)
     }
 
     pub(super) fn write(self, chain: &str, key: &str, roots: &str) -> Result<(), WriteError> {
@@ -41,7 +41,7 @@ impl Destination {
 
     fn create_draft(&self, name: &str, mode: u32, may_replace: bool) -> io::Result<File> {
         match self.path.join(name).symlink_metadata() {
-            Ok(found) if !found.is_file() => Err(io::Error::other("it is not a regular file")),
+            Ok(metadata) if !metadata.is_file() => Err(io::Error::other("it is not a regular file")),
             Ok(_) if !may_replace => {
                 Err(io::Error::other("it already exists; pass --force to replace it"))
             }

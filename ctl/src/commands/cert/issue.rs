@@ -18,12 +18,12 @@ use crate::{out, random};
 
 pub(super) async fn issue(host: &Host, args: IssueArgs) -> Result<(), Failure> {
     let destination = Destination::prepare(&args.output, args.force)?;
-    let new = NewKey::generate(args.key, &random::source())?;
-    let (cert, response) = request(host, new.csr.into_bytes(), args.request).await?;
-    if Summary::of_pem(&response.chain).is_none_or(|leaf| leaf.key != new.public.digest()) {
+    let generated = NewKey::generate(args.key, &random::source())?;
+    let (cert, response) = request(host, generated.csr.into_bytes(), args.request).await?;
+    if Summary::of_pem(&response.chain).is_none_or(|leaf| leaf.key != generated.public.digest()) {
         return Err(CallError::InvalidResponse("the certificate's key differs".to_owned()).into());
     }
-    destination.write(&response.chain, &new.key.expose_pem(), &response.roots)?;
+    destination.write(&response.chain, &generated.key.expose_pem(), &response.roots)?;
     if args.quiet {
         return Ok(out::line(cert.serial)?);
     }

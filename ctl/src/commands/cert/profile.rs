@@ -120,8 +120,8 @@ async fn inspect(client: &Client, format: Option<&str>, names: &[String]) -> Res
 }
 
 fn find(profiles: &[CertProfile], name: &str) -> Result<CertProfile, ProfileError> {
-    let found = profiles.iter().find(|profile| profile.name.eq_ignore_ascii_case(name));
-    found.cloned().ok_or_else(|| ProfileError::NotFound(name.to_owned()))
+    let profile = profiles.iter().find(|profile| profile.name.eq_ignore_ascii_case(name));
+    profile.cloned().ok_or_else(|| ProfileError::NotFound(name.to_owned()))
 }
 
 /// Removes and then adds entries. Removing an unknown one fails, so that a typo cannot leave a name

@@ -70,7 +70,7 @@ impl From<Cert> for CertDetails {
 
 pub(super) async fn list(
     host: &Host,
-    all: bool,
+    include_all: bool,
     list: &ListArgs,
     filter: &FilterArgs,
 ) -> Result<(), Failure> {
@@ -80,7 +80,7 @@ pub(super) async fn list(
     let name = name?;
     let profile = profile?;
     let service = service?;
-    let query = ListCertsRequest { after: String::new(), all, name, profile, service };
+    let query = ListCertsRequest { after: String::new(), all: include_all, name, profile, service };
     let certs = Client::connect(host).await?.list_certs(&query).await?;
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
 }

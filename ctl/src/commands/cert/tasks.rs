@@ -66,23 +66,23 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     client.renew_certs(service).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
-    if let Some(gone) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id)) {
+    if let Some(stopped) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id)) {
         return Err(Failure::new(format_args!(
             "task {} stopped during the renewal. Its node may have restarted, or its program may not handle the signal sent on renewal; see 'coffer service ps {service}'",
-            gone.task
+            stopped.task
         )));
     }
     let total = certs.len().saturating_add(omitted.try_into().unwrap_or(usize::MAX));
-    let (done, failed): (Vec<_>, _) =
+    let (switched, failed): (Vec<_>, _) =
         certs.into_iter().partition(|cert| has_switched(cert, &grants));
     // The daemon omits the tasks that are furthest along, so they are done if the listed ones are.
-    let renewed = if failed.is_empty() { total } else { done.len() };
+    let renewed = if failed.is_empty() { total } else { switched.len() };
     out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
     if spec.is_volume() {
         out::progress(format_args!(
             "This covers only nodes that are up; see 'coffer volume ps {service}'."
         ))?;
-    } else if done.iter().any(|cert| !cert.is_loaded) {
+    } else if switched.iter().any(|cert| !cert.is_loaded) {
         out::progress(format_args!(
             "{service} has no signal= or exec=. Restart it to load the certificate."
         ))?;
@@ -123,15 +123,15 @@ async fn wait(
     before: &[TaskCert],
 ) -> Result<TaskCertsResponse, Failure> {
     let mut progress = ProgressLine::on_stdout();
-    let mut most_settled = 0;
+    let mut max_settled = 0;
     let mut progressed_at = Instant::now();
     loop {
         let response = client.task_certs(service).await?;
         let certs = &response.certs;
         let is_settled = |cert: &&TaskCert| has_switched(cert, grants) || has_failed(cert, before);
         let settled = certs.iter().filter(is_settled).count();
-        if settled > most_settled {
-            (most_settled, progressed_at) = (settled, Instant::now());
+        if settled > max_settled {
+            (max_settled, progressed_at) = (settled, Instant::now());
         }
         if settled == certs.len() || progressed_at.elapsed() >= STALL_TIMEOUT {
             return Ok(response);
@@ -166,7 +166,7 @@ fn row(cert: TaskCert) -> Row {
         (true, false) => "delivered",
         (true, true) => "loaded",
     };
-    let expiry = Some(cert.expires_at).filter(|at| *at > 0);
+    let expiry = Some(cert.expires_at).filter(|expires_at| *expires_at > 0);
     plain_row(vec![
         cert.serial,
         cert.task,

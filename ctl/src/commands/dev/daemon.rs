@@ -28,10 +28,10 @@ const BINARY: &str = "cofferd";
 
 /// Looks for `cofferd` next to this executable, and then in `PATH`.
 pub(super) fn find() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok().and_then(|own| own.parent().map(Path::to_owned));
-    let listed = std::env::var_os("PATH").unwrap_or_default();
-    let folders = beside.into_iter().chain(std::env::split_paths(&listed));
-    folders.map(|folder| folder.join(BINARY)).find(|candidate| candidate.is_file())
+    let exe_dir = std::env::current_exe().ok().and_then(|exe| exe.parent().map(Path::to_owned));
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = exe_dir.into_iter().chain(std::env::split_paths(&search_path));
+    dirs.map(|dir| dir.join(BINARY)).find(|candidate| candidate.is_file())
 }
 
 /// A running daemon, which is killed on drop unless it has been stopped.
@@ -43,14 +43,14 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts the daemon in its own process group. Ctrl-C then reaches only this process, which can
     /// stop the daemon cleanly.
-    pub(super) fn start(binary: &Path, place: &DevDir) -> Result<Self, DevError> {
-        let failed = |error: io::Error| DevError::Start {
+    pub(super) fn start(binary: &Path, dev_dir: &DevDir) -> Result<Self, DevError> {
+        let start_error = |error: io::Error| DevError::Start {
             binary: binary.to_owned(),
             reason: os_error(&error),
         };
-        let log = File::create_new(place.log()).map_err(failed)?;
+        let log = File::create_new(dev_dir.log()).map_err(start_error)?;
         let mut command = Command::new(binary);
-        command.arg("--state-dir").arg(place.state_dir()).arg("--run-dir").arg(place.run_dir());
+        command.arg("--state-dir").arg(dev_dir.state_dir()).arg("--run-dir").arg(dev_dir.run_dir());
         command.args(["--listen-addr", "127.0.0.1:0", "--log-level", "warn"]);
         if !rustix::process::geteuid().is_root() {
             command.arg("--rootless");
@@ -61,8 +61,8 @@ impl Daemon {
             command.env_remove(name);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
-        let child = command.spawn().map_err(failed)?;
-        Ok(Self { child, log: place.log() })
+        let child = command.spawn().map_err(start_error)?;
+        Ok(Self { child, log: dev_dir.log() })
     }
 
     /// Waits until the daemon responds, and fails if it exits first.
@@ -96,12 +96,12 @@ impl Daemon {
 
     /// Sends SIGTERM, and kills the daemon if it does not exit in time.
     pub(super) async fn stop(mut self) -> Result<(), DevError> {
-        let asked = Instant::now();
+        let started = Instant::now();
         if self.poll().is_none() {
             self.signal(Signal::TERM)?;
         }
         while self.poll().is_none() {
-            if asked.elapsed() > Duration::from_secs(STOP_SECS) {
+            if started.elapsed() > Duration::from_secs(STOP_SECS) {
                 self.kill();
                 let lines = self.last_lines();
                 return Err(DevError::Stop(format!(

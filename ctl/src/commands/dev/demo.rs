@@ -72,18 +72,18 @@ const RELOAD: Milestone = Milestone {
 /// Runs the demo.
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     step("1. Create a cluster with this node as its first manager.", "coffer cluster init")?;
-    let (made, _) =
+    let (response, _) =
         client.init(String::new(), false, false, &ClusterSettingsArgs::default()).await?;
     print_output(&format!(
         "Cluster initialized: current node ({}) is now a manager.",
-        made.node_id
+        response.node_id
     ))?;
 
     let secret_id = create_secret(client).await?;
     let service_id = create_service(client, secret_id).await?;
 
-    let typed = format!("coffer service logs {SERVICE}");
-    step("4. Check the task's output. The file exists only inside the task.", &typed)?;
+    let command = format!("coffer service logs {SERVICE}");
+    step("4. Check the task's output. The file exists only inside the task.", &command)?;
     print_log_lines(SERVICE, &output_until(client, &service_id, &FIRST_READ).await?)?;
 
     if !has_fuse() {
@@ -95,12 +95,12 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     }
     rotate_secret(client).await?;
 
-    let typed = format!("coffer service logs --tail 2 {SERVICE}");
-    step("6. The same task reads the new value, without a restart.", &typed)?;
+    let command = format!("coffer service logs --tail 2 {SERVICE}");
+    step("6. The same task reads the new value, without a restart.", &command)?;
     let lines = output_until(client, &service_id, &SECOND_READ).await?;
     let is_before = |line: &&LogsChunk| line.line != FIRST_READ.line.as_bytes();
-    let behind: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
-    print_log_lines(SERVICE, &behind)?;
+    let new_lines: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
+    print_log_lines(SERVICE, &new_lines)?;
     renew_certificate(client).await?;
     Ok(out::line("")?)
 }
@@ -112,8 +112,8 @@ fn has_fuse() -> bool {
 
 async fn create_secret(client: &Client) -> Result<String, Failure> {
     let sample = format!("hello from coffer {}", random::hex::<4>());
-    let typed = format!("echo '{sample}' | coffer secret create {SECRET} -");
-    step("2. Create a secret. It is encrypted before it is stored.", &typed)?;
+    let command = format!("echo '{sample}' | coffer secret create {SECRET} -");
+    step("2. Create a secret. It is encrypted before it is stored.", &command)?;
     let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
     let ids = client.create_secrets(Class::Secret, vec![value], &CreateOptions::default()).await?;
     let id = ids.into_iter().next().expect("there is an ID for every secret");
@@ -122,11 +122,11 @@ async fn create_secret(client: &Client) -> Result<String, Failure> {
 }
 
 async fn create_service(client: &Client, secret_id: String) -> Result<String, Failure> {
-    let typed =
+    let command =
         format!("coffer service create --name {SERVICE} --secret {SECRET} -- sh -c '{SCRIPT}'");
     step(
         "3. Start a service that prints the secret, and prints it again when it changes.",
-        &typed,
+        &command,
     )?;
     let id = client.create_service(&spec(&secret_id)?).await?;
     print_output(&id)?;
@@ -135,8 +135,8 @@ async fn create_service(client: &Client, secret_id: String) -> Result<String, Fa
 
 async fn rotate_secret(client: &Client) -> Result<(), Failure> {
     let sample = format!("hello again from coffer {}", random::hex::<4>());
-    let typed = format!("echo '{sample}' | coffer secret rotate {SECRET} -");
-    step("5. Rotate the secret while the task is running.", &typed)?;
+    let command = format!("echo '{sample}' | coffer secret rotate {SECRET} -");
+    step("5. Rotate the secret while the task is running.", &command)?;
     let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
     let rotation = Rotation { is_active: true, ..Rotation::default() };
     let numbers = client.rotate_secrets(Class::Secret, vec![value], rotation).await?;
@@ -144,9 +144,9 @@ async fn rotate_secret(client: &Client) -> Result<(), Failure> {
 }
 
 async fn renew_certificate(client: &Client) -> Result<(), Failure> {
-    let typed =
+    let command =
         format!("coffer service create --name {TLS_SERVICE} --cert {CERT} -- sh -c '{TLS_SCRIPT}'");
-    step("7. Start a service with a TLS certificate from the cluster's CA.", &typed)?;
+    step("7. Start a service with a TLS certificate from the cluster's CA.", &command)?;
     let task = TaskSpec {
         command: ["sh", "-c", TLS_SCRIPT].map(str::to_owned).into(),
         certificates: vec![cert_grant::parse(CERT)?],
@@ -157,17 +157,17 @@ async fn renew_certificate(client: &Client) -> Result<(), Failure> {
     print_output(&id)?;
     output_until(client, &id, &FIRST_LOAD).await?;
 
-    let typed = format!("coffer cert renew {TLS_SERVICE}");
-    step("8. Renew the certificate now. Coffer also does this before it expires.", &typed)?;
+    let command = format!("coffer cert renew {TLS_SERVICE}");
+    step("8. Renew the certificate now. Coffer also does this before it expires.", &command)?;
     client.renew_certs(TLS_SERVICE).await?;
 
-    let typed = format!("coffer service logs {TLS_SERVICE}");
-    step("9. The same task gets new files and a signal, without a restart.", &typed)?;
+    let command = format!("coffer service logs {TLS_SERVICE}");
+    step("9. The same task gets new files and a signal, without a restart.", &command)?;
     print_log_lines(TLS_SERVICE, &output_until(client, &id, &RELOAD).await?)
 }
 
-fn step(words: &str, command: &str) -> Result<(), Failure> {
-    out::line(words)?;
+fn step(description: &str, command: &str) -> Result<(), Failure> {
+    out::line(description)?;
     Ok(out::line(format_args!("   $ {command}"))?)
 }
 

@@ -19,8 +19,8 @@ impl DevDir {
     pub(super) fn create() -> Result<Self, DevError> {
         let parent = parent();
         let root = parent.join(format!("coffer-dev-{}", random::hex::<8>()));
-        let made = DirBuilder::new().mode(0o700).create(&root);
-        made.map_err(|error| DevError::dev_dir(&parent, &error))?;
+        let result = DirBuilder::new().mode(0o700).create(&root);
+        result.map_err(|error| DevError::dev_dir(&parent, &error))?;
         Ok(Self { root, is_removed: false })
     }
 
@@ -65,13 +65,13 @@ impl Drop for DevDir {
 /// Returns `XDG_RUNTIME_DIR` if the current user owns it, and `/tmp` otherwise. If another user
 /// owned it, that user could replace the directory that we create in it.
 fn parent() -> PathBuf {
-    let own = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    own.filter(|path| path.is_absolute() && is_ours(path)).unwrap_or_else(|| "/tmp".into())
+    let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+    runtime_dir.filter(|path| path.is_absolute() && is_ours(path)).unwrap_or_else(|| "/tmp".into())
 }
 
 fn is_ours(path: &Path) -> bool {
-    let uid = |found: io::Result<fs::Metadata>| found.ok().filter(|found| found.is_dir());
-    uid(fs::metadata(path)).is_some_and(|found| found.uid() == rustix::process::geteuid().as_raw())
+    let if_directory = |metadata: io::Result<fs::Metadata>| metadata.ok().filter(|metadata| metadata.is_dir());
+    if_directory(fs::metadata(path)).is_some_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
 #[cfg(test)]
@@ -82,12 +82,12 @@ mod tests {
 
     #[test]
     fn directory_is_private_and_removed_recursively() {
-        let place = DevDir::create().unwrap();
-        let root = place.root().to_owned();
+        let dev_dir = DevDir::create().unwrap();
+        let root = dev_dir.root().to_owned();
         assert_eq!(fs::metadata(&root).unwrap().permissions().mode() & 0o777, 0o700);
-        fs::create_dir(place.state_dir()).unwrap();
-        fs::write(place.log(), "line").unwrap();
-        place.remove().unwrap();
+        fs::create_dir(dev_dir.state_dir()).unwrap();
+        fs::write(dev_dir.log(), "line").unwrap();
+        dev_dir.remove().unwrap();
         assert!(!root.exists());
     }
 

@@ -17,11 +17,11 @@ pub(super) async fn check(host: &Host) -> Vec<Finding> {
 fn judge(status: &StatusResponse) -> Vec<Finding> {
     let findings: Vec<_> = all_warnings(status)
         .into_iter()
-        .map(|one| Finding {
+        .map(|warning| Finding {
             what: WHAT,
-            grade: if one.urgent { Grade::Bad } else { Grade::Poor },
-            found: one.text,
-            hint: one.hint,
+            grade: if warning.urgent { Grade::Bad } else { Grade::Poor },
+            found: warning.text,
+            hint: warning.hint,
         })
         .collect();
     if findings.is_empty() { vec![Finding::fine(WHAT, "healthy")] } else { findings }

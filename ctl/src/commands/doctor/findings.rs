@@ -36,36 +36,36 @@ fn version(release: &str) -> Option<(u32, u32)> {
 
 pub(super) fn kernel(release: &str) -> Finding {
     const ADVICE: &str = "use Linux 5.10 or newer";
-    let what = "kernel";
+    let check = "kernel";
     match version(release) {
-        Some(version) if version >= KERNEL_RESENDS => Finding::fine(what, release),
+        Some(version) if version >= KERNEL_RESENDS => Finding::fine(check, release),
         Some(version) if version >= KERNEL_OLDEST => Finding::fine(
-            what,
+            check,
             format!(
                 "{release}: before 6.9, a read in progress can fail once when cofferd restarts"
             ),
         ),
-        Some(_) => Finding::poor(what, format!("{release}: tasks may not start"), ADVICE),
-        None => Finding::poor(what, format!("{release}: unknown version"), ADVICE),
+        Some(_) => Finding::poor(check, format!("{release}: tasks may not start"), ADVICE),
+        None => Finding::poor(check, format!("{release}: unknown version"), ADVICE),
     }
 }
 
 pub(super) fn fuse(opened: Result<(), ProbeError>) -> Finding {
-    let what = "FUSE";
+    let check = "FUSE";
     match opened {
-        Ok(()) => Finding::fine(what, "/dev/fuse is accessible"),
+        Ok(()) => Finding::fine(check, "/dev/fuse is accessible"),
         Err(ProbeError::NotAllowed) => Finding::poor(
-            what,
+            check,
             "this user cannot open /dev/fuse",
             "a daemon running as root should be unaffected; for a rootless daemon, run: chmod 0666 /dev/fuse",
         ),
         Err(ProbeError::NotFound) => Finding::poor(
-            what,
+            check,
             "/dev/fuse is missing, so secrets are delivered as in-memory files",
             "run 'modprobe fuse'; in a container, pass the device through",
         ),
         Err(ProbeError::Failed(error)) => Finding::poor(
-            what,
+            check,
             format!("cannot open /dev/fuse: {error}"),
             "run 'modprobe fuse'; in a container, pass the device through",
         ),
@@ -74,15 +74,15 @@ pub(super) fn fuse(opened: Result<(), ProbeError>) -> Finding {
 
 /// Grades user namespace support, which is checked only for non-root users.
 pub(super) fn user_namespaces(allowed: u64) -> Finding {
-    let what = "namespaces";
+    let check = "namespaces";
     if allowed > 0 {
         return Finding::fine(
-            what,
+            check,
             "this user can create user namespaces, so cofferd --rootless will work",
         );
     }
     Finding::poor(
-        what,
+        check,
         "this user cannot create user namespaces, which cofferd --rootless needs",
         "run cofferd as root, or check these sysctls: user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns",
     )
@@ -93,17 +93,17 @@ fn limit_owner(limit: Limit) -> &'static str {
 }
 
 pub(super) fn locked_memory((limit, is_root): (Limit, bool)) -> Finding {
-    let what = "locked memory";
+    let check = "locked memory";
     match limit.value {
-        None => Finding::fine(what, format!("unlimited for {}", limit_owner(limit))),
+        None => Finding::fine(check, format!("unlimited for {}", limit_owner(limit))),
         Some(bytes) if is_root => {
-            Finding::fine(what, format!("{} KiB (does not apply to root)", bytes >> 10))
+            Finding::fine(check, format!("{} KiB (does not apply to root)", bytes >> 10))
         }
         Some(bytes) if bytes >= LOCKED_BYTES => {
-            Finding::fine(what, format!("{} MiB for {}", bytes >> 20, limit_owner(limit)))
+            Finding::fine(check, format!("{} MiB for {}", bytes >> 20, limit_owner(limit)))
         }
         Some(bytes) => Finding::poor(
-            what,
+            check,
             format!(
                 "{} KiB for {}: anything beyond that may be swapped to disk",
                 bytes >> 10,
@@ -115,31 +115,31 @@ pub(super) fn locked_memory((limit, is_root): (Limit, bool)) -> Finding {
 }
 
 pub(super) fn descriptors(limit: Limit) -> Finding {
-    let what = "descriptors";
+    let check = "descriptors";
     match limit.value {
         Some(count) if count < DESCRIPTORS => Finding::poor(
-            what,
+            check,
             format!(
                 "{count} for {}: too few for the maximum number of connections",
                 limit_owner(limit)
             ),
             "set LimitNOFILE=65536 in the unit, or raise ulimit -n",
         ),
-        Some(count) => Finding::fine(what, format!("{count} for {}", limit_owner(limit))),
-        None => Finding::fine(what, "unlimited"),
+        Some(count) => Finding::fine(check, format!("{count} for {}", limit_owner(limit))),
+        None => Finding::fine(check, "unlimited"),
     }
 }
 
-pub(super) fn swap(places: Option<&[String]>) -> Finding {
-    let what = "swap";
-    match places {
-        None => Finding::unseen(what, "cannot read /proc/swaps"),
-        Some([]) => Finding::fine(what, "none"),
-        Some(places) => Finding::poor(
-            what,
+pub(super) fn swap(devices: Option<&[String]>) -> Finding {
+    let check = "swap";
+    match devices {
+        None => Finding::unseen(check, "cannot read /proc/swaps"),
+        Some([]) => Finding::fine(check, "none"),
+        Some(devices) => Finding::poor(
+            check,
             format!(
                 "{}: keys are locked in memory, but copies made by libraries can be swapped",
-                places.join(", ")
+                devices.join(", ")
             ),
             "disable swap with swapoff, or use an encrypted swap device",
         ),
@@ -147,47 +147,47 @@ pub(super) fn swap(places: Option<&[String]>) -> Finding {
 }
 
 pub(super) fn core_dumps(pattern: Option<&str>) -> Finding {
-    let what = "core dumps";
+    let check = "core dumps";
     match pattern {
-        None => Finding::unseen(what, "cannot read /proc/sys/kernel/core_pattern"),
+        None => Finding::unseen(check, "cannot read /proc/sys/kernel/core_pattern"),
         Some(pattern) if pattern.starts_with('|') => {
-            Finding::fine(what, "piped to a program, but disabled for cofferd")
+            Finding::fine(check, "piped to a program, but disabled for cofferd")
         }
-        Some(_) => Finding::fine(what, "disabled for cofferd"),
+        Some(_) => Finding::fine(check, "disabled for cofferd"),
     }
 }
 
-pub(super) fn clock((is_kept, now_secs): (Option<bool>, i64)) -> Finding {
-    let what = "clock";
+pub(super) fn clock((is_synchronized, now_secs): (Option<bool>, i64)) -> Finding {
+    let check = "clock";
     let hint = "run chrony or systemd-timesyncd: timedatectl set-ntp true";
     if now_secs < CLOCK_MIN_SECS {
-        let found = format!("the clock is far in the past ({now_secs} s since 1970)");
-        return Finding::bad(what, found, hint);
+        let message = format!("the clock is far in the past ({now_secs} s since 1970)");
+        return Finding::bad(check, message, hint);
     }
-    match is_kept {
-        Some(true) => Finding::fine(what, "synchronized"),
-        Some(false) => Finding::poor(what, "the clock is not synchronized", hint),
+    match is_synchronized {
+        Some(true) => Finding::fine(check, "synchronized"),
+        Some(false) => Finding::poor(check, "the clock is not synchronized", hint),
         None => {
-            Finding::unseen(what, "the kernel does not report whether the clock is synchronized")
+            Finding::unseen(check, "the kernel does not report whether the clock is synchronized")
         }
     }
 }
 
-fn unchecked(what: &'static str, why: ProbeError) -> Finding {
-    match why {
-        ProbeError::NotAllowed => Finding::unseen(what, "permission denied"),
-        ProbeError::NotFound => Finding::unseen(what, "not found"),
-        ProbeError::Failed(error) => Finding::unseen(what, error),
+fn unchecked(check: &'static str, error: ProbeError) -> Finding {
+    match error {
+        ProbeError::NotAllowed => Finding::unseen(check, "permission denied"),
+        ProbeError::NotFound => Finding::unseen(check, "not found"),
+        ProbeError::Failed(error) => Finding::unseen(check, error),
     }
 }
 
 pub(super) fn space(free: Result<u64, ProbeError>) -> Finding {
-    let what = "disk space";
+    let check = "disk space";
     let hint = "free up space, or move the state directory to a dedicated disk";
     match free {
-        Err(why) => unchecked(what, why),
+        Err(error) => unchecked(check, error),
         Ok(free) if free < SPACE_RESERVE => Finding::bad(
-            what,
+            check,
             format!(
                 "{} MiB free: writes are refused below {} MiB",
                 free >> 20,
@@ -196,43 +196,43 @@ pub(super) fn space(free: Result<u64, ProbeError>) -> Finding {
             hint,
         ),
         Ok(free) if free < SPACE_ENOUGH => {
-            Finding::poor(what, format!("{} MiB free", free >> 20), hint)
+            Finding::poor(check, format!("{} MiB free", free >> 20), hint)
         }
-        Ok(free) => Finding::fine(what, format!("{} MiB free", free >> 20)),
+        Ok(free) => Finding::fine(check, format!("{} MiB free", free >> 20)),
     }
 }
 
 pub(super) fn file_system(kind: Option<&str>) -> Finding {
-    let what = "file system";
+    let check = "file system";
     let hint = "put the state directory on a local disk (ext4, xfs or btrfs)";
     match kind {
-        None => Finding::unseen(what, "unknown type"),
+        None => Finding::unseen(check, "unknown type"),
         Some(kind @ ("tmpfs" | "ramfs" | "devtmpfs")) => {
-            Finding::bad(what, format!("{kind}: all data is lost on reboot"), hint)
+            Finding::bad(check, format!("{kind}: all data is lost on reboot"), hint)
         }
         Some(kind)
             if ["nfs", "cifs", "smb", "9p", "fuse"].iter().any(|net| kind.starts_with(net)) =>
         {
-            let found = format!("{kind}: flushes are not guaranteed to reach a disk");
-            Finding::poor(what, found, hint)
+            let message = format!("{kind}: flushes are not guaranteed to reach a disk");
+            Finding::poor(check, message, hint)
         }
         Some("overlay") => {
-            Finding::poor(what, "overlay: data is lost when the container is removed", hint)
+            Finding::poor(check, "overlay: data is lost when the container is removed", hint)
         }
-        Some(kind) => Finding::fine(what, kind),
+        Some(kind) => Finding::fine(check, kind),
     }
 }
 
-pub(super) fn flush(took: Result<FlushLatency, ProbeError>) -> Finding {
-    let what = "flush";
+pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
+    let check = "flush";
     let hint = "every write waits for a flush; use a dedicated disk, ideally an SSD";
-    let FlushLatency { median, longest } = match took {
-        Err(why) => return unchecked(what, why),
-        Ok(took) => took,
+    let FlushLatency { median, longest } = match latency {
+        Err(error) => return unchecked(check, error),
+        Ok(latency) => latency,
     };
     if longest >= FLUSH_TIMEOUT {
         return Finding::bad(
-            what,
+            check,
             format!(
                 "no flush completed within {} s: the disk is not responding",
                 FLUSH_TIMEOUT.as_secs()
@@ -240,44 +240,44 @@ pub(super) fn flush(took: Result<FlushLatency, ProbeError>) -> Finding {
             "check dmesg for disk errors; cofferd will also block on this disk",
         );
     }
-    let found = format!("median latency {median:.1?}, maximum {longest:.1?}");
+    let message = format!("median latency {median:.1?}, maximum {longest:.1?}");
     if median >= FLUSH_BAD {
-        Finding::bad(what, found, hint)
+        Finding::bad(check, message, hint)
     } else if median >= FLUSH_SLOW {
-        Finding::poor(what, found, hint)
+        Finding::poor(check, message, hint)
     } else {
-        Finding::fine(what, found)
+        Finding::fine(check, message)
     }
 }
 
 pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
-    let what = "node port";
+    let check = "node port";
     match port {
-        PortStatus::Free => Finding::fine(what, format!("{addr} is free")),
+        PortStatus::Free => Finding::fine(check, format!("{addr} is free")),
         PortStatus::Daemon(pid) => {
-            Finding::fine(what, format!("{addr} belongs to cofferd (process {pid})"))
+            Finding::fine(check, format!("{addr} belongs to cofferd (process {pid})"))
         }
         PortStatus::OtherProcess(_, name)
             if name == "dockerd" && addr.to_string() == "0.0.0.0:2377" =>
         {
             Finding::fine(
-                what,
+                check,
                 "Docker Swarm is using port 2377, so cluster init and join use 2378",
             )
         }
         PortStatus::OtherProcess(pid, name) => {
-            Finding::bad(what, format!("{addr} is in use by {name} (process {pid})"), OTHER_PORT)
+            Finding::bad(check, format!("{addr} is in use by {name} (process {pid})"), OTHER_PORT)
         }
         PortStatus::MaybeDaemon(pid) => {
-            Finding::unseen(what, format!("{addr} is in use, possibly by cofferd (process {pid})"))
+            Finding::unseen(check, format!("{addr} is in use, possibly by cofferd (process {pid})"))
         }
         PortStatus::Taken => Finding::bad(
-            what,
+            check,
             format!("{addr} is in use, but cofferd is not running"),
             format!("find the process with: ss -ltnp 'sport = :{}'; or {OTHER_PORT}", addr.port()),
         ),
         PortStatus::NoSuchAddress(error) => Finding::bad(
-            what,
+            check,
             format!("cannot listen on {addr}: {error}"),
             "set cofferd's --listen-addr to one of this machine's addresses",
         ),
@@ -285,34 +285,34 @@ pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
 }
 
 pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Finding {
-    let what = "state";
+    let check = "state";
     let name = path.display();
     let entry = match entry {
         Ok(entry) => entry,
         Err(ProbeError::NotFound) => {
             return Finding::fine(
-                what,
+                check,
                 format!("{name} does not exist yet; cofferd will create it"),
             );
         }
-        Err(why) => return unchecked(what, why),
+        Err(error) => return unchecked(check, error),
     };
     if entry.is_link {
         let hint = "set --state-dir to the real directory";
-        return Finding::bad(what, format!("{name} is a symlink, which cofferd rejects"), hint);
+        return Finding::bad(check, format!("{name} is a symlink, which cofferd rejects"), hint);
     }
     if entry.mode & 0o077 != 0 {
-        let found = format!(
+        let message = format!(
             "{name} is accessible to other users ({:04o}), which cofferd rejects",
             entry.mode
         );
-        return Finding::bad(what, found, format!("chmod 0700 {name}"));
+        return Finding::bad(check, message, format!("chmod 0700 {name}"));
     }
     if entry.uid != 0 && !entry.is_own {
-        let found = format!("{name} belongs to user {}", entry.uid);
-        return Finding::bad(what, found, format!("chown root: {name}"));
+        let message = format!("{name} belongs to user {}", entry.uid);
+        return Finding::bad(check, message, format!("chown root: {name}"));
     }
-    Finding::fine(what, format!("{name}, {:04o}", entry.mode))
+    Finding::fine(check, format!("{name}, {:04o}", entry.mode))
 }
 
 pub(super) fn socket(
@@ -320,33 +320,33 @@ pub(super) fn socket(
     entry: Result<FileInfo, ProbeError>,
     connected: Result<(), ProbeError>,
 ) -> Finding {
-    let what = "socket";
+    let check = "socket";
     let name = path.display();
     let entry = match entry {
         Ok(entry) => entry,
         Err(ProbeError::NotFound) => {
-            return Finding::fine(what, format!("{name} does not exist; cofferd is not running"));
+            return Finding::fine(check, format!("{name} does not exist; cofferd is not running"));
         }
-        Err(why) => return unchecked(what, why),
+        Err(error) => return unchecked(check, error),
     };
     if entry.mode & 0o007 != 0 {
-        let found = format!("any user can connect to {name} ({:04o})", entry.mode);
+        let message = format!("any user can connect to {name} ({:04o})", entry.mode);
         return Finding::bad(
-            what,
-            found,
+            check,
+            message,
             format!("run 'chmod o= {name}'; anyone who can connect can control the cluster"),
         );
     }
     match connected {
-        Ok(()) => Finding::fine(what, format!("{name}, {:04o}, accepting connections", entry.mode)),
+        Ok(()) => Finding::fine(check, format!("{name}, {:04o}, accepting connections", entry.mode)),
         Err(ProbeError::NotAllowed) => Finding {
             hint:
                 "only root and the coffer group can connect, since the socket controls the cluster"
                     .to_owned(),
-            ..Finding::unseen(what, format!("this user cannot access {name}"))
+            ..Finding::unseen(check, format!("this user cannot access {name}"))
         },
         Err(ProbeError::NotFound | ProbeError::Failed(_)) => Finding::bad(
-            what,
+            check,
             format!("cannot connect to {name}"),
             "start cofferd with 'systemctl start coffer', then check its log",
         ),
@@ -434,14 +434,14 @@ mod tests {
         ] {
             assert_finding(file_system(Some(kind)), grade, kind);
         }
-        let took = |ms| {
-            let took = Duration::from_millis(ms);
-            Ok(FlushLatency { median: took, longest: took })
+        let latency = |ms| {
+            let latency = Duration::from_millis(ms);
+            Ok(FlushLatency { median: latency, longest: latency })
         };
-        assert_finding(flush(took(1)), Grade::Fine, "1.0ms");
-        assert_finding(flush(took(30)), Grade::Poor, "30.0ms");
-        assert_finding(flush(took(900)), Grade::Bad, "900.0ms");
-        assert_finding(flush(took(5_000)), Grade::Bad, "the disk is not responding");
+        assert_finding(flush(latency(1)), Grade::Fine, "1.0ms");
+        assert_finding(flush(latency(30)), Grade::Poor, "30.0ms");
+        assert_finding(flush(latency(900)), Grade::Bad, "900.0ms");
+        assert_finding(flush(latency(5_000)), Grade::Bad, "the disk is not responding");
     }
 
     #[test]

@@ -35,41 +35,41 @@ pub(super) struct FlushLatency {
 pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest(state_dir));
-    let mut timing =
+    let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    let (lines, receiver) = mpsc::channel();
-    if let Some(output) = timing.stdout.take() {
+    let (sender, receiver) = mpsc::channel();
+    if let Some(output) = child.stdout.take() {
         thread::spawn(move || {
             // This loop ends when the receiver times out and is dropped, because `send` then fails.
             BufReader::new(output)
                 .lines()
                 .map_while(Result::ok)
-                .try_for_each(|line| lines.send(line))
+                .try_for_each(|line| sender.send(line))
         });
     }
-    let late = Instant::now() + FLUSH_TIMEOUT;
-    let mut took = Vec::new();
-    let is_over = loop {
-        let left = late.saturating_duration_since(Instant::now());
-        match receiver.recv_timeout(left) {
-            Ok(line) => took.push(parse(&line)?),
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
+    let mut latencies = Vec::new();
+    let has_finished = loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match receiver.recv_timeout(remaining) {
+            Ok(line) => latencies.push(parse(&line)?),
             Err(mpsc::RecvTimeoutError::Timeout) => break false,
             Err(mpsc::RecvTimeoutError::Disconnected) => break true,
         }
     };
-    if is_over {
-        timing.wait()?;
+    if has_finished {
+        child.wait()?;
     } else {
         // Do not wait for the child, which cannot exit until the disk responds.
-        timing.kill()?;
+        child.kill()?;
     }
-    Ok(summarize(took))
+    Ok(summarize(latencies))
 }
 
-fn summarize(mut took: Vec<Duration>) -> FlushLatency {
-    took.sort_unstable();
-    let median = took.get(took.len() / 2).copied().unwrap_or(FLUSH_TIMEOUT);
-    FlushLatency { median, longest: took.last().copied().unwrap_or(FLUSH_TIMEOUT) }
+fn summarize(mut latencies: Vec<Duration>) -> FlushLatency {
+    latencies.sort_unstable();
+    let median = latencies.get(latencies.len() / 2).copied().unwrap_or(FLUSH_TIMEOUT);
+    FlushLatency { median, longest: latencies.last().copied().unwrap_or(FLUSH_TIMEOUT) }
 }
 
 fn parse(line: &str) -> io::Result<Duration> {
@@ -81,7 +81,7 @@ fn parse(line: &str) -> io::Result<Duration> {
 
 /// Runs in the child process and prints the duration of each flush.
 pub(super) fn time(directory: &Path) -> io::Result<()> {
-    let timed = anonymous_file(directory).and_then(|file| {
+    let result = anonymous_file(directory).and_then(|file| {
         for _ in 0..FLUSHES {
             let start = Instant::now();
             rustix::io::write(&file, &[0; FLUSH_BYTES])?;
@@ -92,7 +92,7 @@ pub(super) fn time(directory: &Path) -> io::Result<()> {
         }
         Ok(())
     });
-    timed.or_else(|error| out::line(format!("{FAILED}{}", error.raw_os_error())))
+    result.or_else(|error| out::line(format!("{FAILED}{}", error.raw_os_error())))
 }
 
 /// Creates an anonymous temporary file. Without `O_TMPFILE` support, creates a named file and
@@ -117,9 +117,9 @@ mod tests {
     #[test]
     fn reports_median_and_maximum_latency() {
         let ms = Duration::from_millis;
-        let median_and_longest = |took: &[u64]| {
+        let median_and_longest = |latencies: &[u64]| {
             let FlushLatency { median, longest } =
-                summarize(took.iter().copied().map(ms).collect());
+                summarize(latencies.iter().copied().map(ms).collect());
             (median, longest)
         };
         assert_eq!(median_and_longest(&[9, 1, 2]), (ms(2), ms(9)));

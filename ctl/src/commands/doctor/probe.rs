@@ -98,8 +98,8 @@ pub(super) fn descriptors() -> Limit {
 /// Returns the active swap devices and files.
 pub(super) fn swap() -> Option<Vec<String>> {
     let text = fs::read_to_string("/proc/swaps").ok()?;
-    let place = |line: &str| line.split_whitespace().next().map(str::to_owned);
-    Some(text.lines().skip(1).filter_map(place).collect())
+    let first_field = |line: &str| line.split_whitespace().next().map(str::to_owned);
+    Some(text.lines().skip(1).filter_map(first_field).collect())
 }
 
 pub(super) fn core_pattern() -> Option<String> {
@@ -115,8 +115,8 @@ pub(super) fn clock() -> (Option<bool>, i64) {
 /// Returns `path` if it exists, or else its nearest existing ancestor.
 pub(super) fn nearest(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let there = path.ancestors().find(|path| path.exists());
-    there.unwrap_or_else(|| Path::new("/")).to_owned()
+    let existing = path.ancestors().find(|path| path.exists());
+    existing.unwrap_or_else(|| Path::new("/")).to_owned()
 }
 
 /// Returns the free space in bytes.
@@ -133,8 +133,8 @@ pub(super) fn file_system(state_dir: &Path) -> Option<String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     mounts.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
-        let found = before.split(' ').nth(2)? == format!("{major}:{minor}");
-        found.then(|| after.split(' ').next().unwrap_or_default().to_owned())
+        let is_match = before.split(' ').nth(2)? == format!("{major}:{minor}");
+        is_match.then(|| after.split(' ').next().unwrap_or_default().to_owned())
     })
 }
 
@@ -172,18 +172,18 @@ fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables = tables.map(|path| fs::read_to_string(path).unwrap_or_default());
     let sockets = tables.iter().flat_map(|table| conflicting_inodes(table, addr));
-    let sockets: Vec<PathBuf> = sockets.map(|one| format!("socket:[{one}]").into()).collect();
+    let sockets: Vec<PathBuf> = sockets.map(|inode| format!("socket:[{inode}]").into()).collect();
     let pid = processes().find(|pid| {
-        let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        let mut links = open.filter_map(|entry| fs::read_link(entry.path()).ok());
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        let mut links = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
         links.any(|link| sockets.contains(&link))
     })?;
     Some((pid, name_of(pid)?))
 }
 
 fn processes() -> impl Iterator<Item = u32> {
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 fn name_of(pid: u32) -> Option<String> {
@@ -205,11 +205,11 @@ pub(super) struct FileInfo {
 }
 
 pub(super) fn entry(path: &Path) -> Result<FileInfo, ProbeError> {
-    let own = rustix::process::geteuid().as_raw();
-    let found = fs::symlink_metadata(path)?;
-    let mode = found.mode() & 0o7777;
-    let uid = found.uid();
-    Ok(FileInfo { mode, uid, is_link: found.is_symlink(), is_own: uid == own })
+    let euid = rustix::process::geteuid().as_raw();
+    let metadata = fs::symlink_metadata(path)?;
+    let mode = metadata.mode() & 0o7777;
+    let uid = metadata.uid();
+    Ok(FileInfo { mode, uid, is_link: metadata.is_symlink(), is_own: uid == euid })
 }
 
 /// Checks that this user can connect to `socket`.

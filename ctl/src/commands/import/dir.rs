@@ -42,21 +42,21 @@ pub(super) async fn import(
     path: &Path,
     is_recursive: bool,
 ) -> Result<(), Failure> {
-    let shown = path.display().to_string();
+    let dir_name = path.display().to_string();
     let unreadable = |error: io::Error| {
-        let folder = shown.clone();
+        let dir = dir_name.clone();
         let reason = os_error(&error);
-        DirError::Unreadable { folder, reason }
+        DirError::Unreadable { folder: dir, reason }
     };
-    let folder = File::open(path).map_err(unreadable)?;
+    let dir = File::open(path).map_err(unreadable)?;
     let names = names_in(path, is_recursive).map_err(unreadable)?;
     if names.len() > IMPORT_MAX {
-        return Err(DirError::TooMany(shown).into());
+        return Err(DirError::TooMany(dir_name).into());
     }
     let mut target = Target::open(host, args, &[Class::Secret]).await?;
     for name in names {
         let source = name.to_string_lossy().into_owned();
-        let file = match open(&folder, &name) {
+        let file = match open(&dir, &name) {
             Ok(file) => file,
             Err(EntryError::Skipped(reason)) => {
                 target.skip(source, reason);
@@ -75,24 +75,24 @@ pub(super) async fn import(
         let name = source.clone();
         target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
-    target.finish(&shown)
+    target.finish(&dir_name)
 }
 
 /// Returns the directory's entry names, sorted. Reads at most `IMPORT_MAX + 1` entries, which is
 /// enough to detect that there are too many.
 fn names_in(path: &Path, is_recursive: bool) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(path.join(&folder))? {
+    let mut pending = vec![PathBuf::new()];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(path.join(&dir))? {
             if names.len() > IMPORT_MAX {
                 return Ok(names);
             }
             let entry = entry?;
-            let name = folder.join(entry.file_name());
+            let name = dir.join(entry.file_name());
             // `file_type` does not follow symlinks, so the walk cannot loop or leave the directory.
             if is_recursive && entry.file_type()?.is_dir() && !is_hidden(&name) {
-                folders.push(name);
+                pending.push(name);
             } else {
                 names.push(name.into_os_string());
             }
@@ -108,13 +108,13 @@ fn is_hidden(path: &Path) -> bool {
 
 /// Opens a regular file in the directory. Symlinks are followed if they stay inside the directory,
 /// because mounted secret volumes often consist of such links.
-fn open(folder: &File, name: &OsStr) -> Result<File, EntryError> {
+fn open(dir: &File, name: &OsStr) -> Result<File, EntryError> {
     if is_hidden(Path::new(name)) {
         return Err(EntryError::Skipped("a hidden file"));
     }
     // Use `NONBLOCK` so that a FIFO without a writer does not hang the open.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
-    let file = match open_beneath(folder, name, flags) {
+    let file = match open_beneath(dir, name, flags) {
         Ok(file) => file,
         Err(Errno::XDEV) => {
             return Err(EntryError::Skipped("a symlink that points outside the directory"));
@@ -126,8 +126,8 @@ fn open(folder: &File, name: &OsStr) -> Result<File, EntryError> {
         Err(error) => return Err(EntryError::Failed(os_error(&io::Error::from(error)))),
     };
     match file.metadata() {
-        Ok(found) if found.is_file() => Ok(file),
-        Ok(found) if found.is_dir() => {
+        Ok(metadata) if metadata.is_file() => Ok(file),
+        Ok(metadata) if metadata.is_dir() => {
             Err(EntryError::Skipped("a directory: import it separately"))
         }
         Ok(_) => Err(EntryError::Skipped("not a regular file")),
@@ -150,13 +150,13 @@ mod tests {
         for (name, text) in [("plain", "a"), (".hidden", "b"), ("inner/file", "c")] {
             fs::write(path.join(name), text).unwrap();
         }
-        for (name, to) in [("in", "inner/file"), ("out", "/etc/hostname"), ("up", "../x")] {
-            symlink(to, path.join(name)).unwrap();
+        for (name, target) in [("in", "inner/file"), ("out", "/etc/hostname"), ("up", "../x")] {
+            symlink(target, path.join(name)).unwrap();
         }
-        let folder = File::open(&path).unwrap();
+        let dir = File::open(&path).unwrap();
         let read = |name: &str| -> Result<String, EntryError> {
             let mut text = String::new();
-            open(&folder, OsStr::new(name))?.read_to_string(&mut text).unwrap();
+            open(&dir, OsStr::new(name))?.read_to_string(&mut text).unwrap();
             Ok(text)
         };
         let skipped = |reason| Err(EntryError::Skipped(reason));

@@ -39,28 +39,28 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     let mut configs = if args.configs { engine.list(Class::Config).await? } else { Vec::new() };
     let mut target = Target::open(host, &args.import, &[Class::Secret, Class::Config]).await?;
     if !args.names.is_empty() {
-        let is_named = |one: &SwarmValue, name: &String| one.name.eq_ignore_ascii_case(name);
+        let is_named = |object: &SwarmValue, name: &String| object.name.eq_ignore_ascii_case(name);
         for name in &args.names {
-            if !secrets.iter().chain(&configs).any(|one| is_named(one, name)) {
+            if !secrets.iter().chain(&configs).any(|object| is_named(object, name)) {
                 target.fail(name.clone(), "not found in the old swarm");
             }
         }
-        secrets.retain(|one| args.names.iter().any(|name| is_named(one, name)));
-        configs.retain(|one| args.names.iter().any(|name| is_named(one, name)));
+        secrets.retain(|object| args.names.iter().any(|name| is_named(object, name)));
+        configs.retain(|object| args.names.iter().any(|name| is_named(object, name)));
     }
     for mut config in configs {
         let data = std::mem::take(&mut config.data);
         let value = Plaintext::of_bytes(Class::Config, &config.name, data);
         take(&mut target, Class::Config, &config, value).await;
     }
-    let is_read =
-        |one: &SwarmValue| one.obstacle.is_none() && target.needs_value(Class::Secret, &one.name);
-    let (read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(is_read);
+    let needs_value =
+        |secret: &SwarmValue| secret.obstacle.is_none() && target.needs_value(Class::Secret, &secret.name);
+    let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(needs_value);
     for secret in others {
         take(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
     }
-    if !read.is_empty() {
-        read_all(&engine, &args.image, &read, &mut target).await?;
+    if !to_read.is_empty() {
+        read_all(&engine, &args.image, &to_read, &mut target).await?;
     }
     target.finish("the old swarm")
 }
@@ -68,15 +68,15 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
 async fn take(
     target: &mut Target,
     class: Class,
-    found: &SwarmValue,
+    object: &SwarmValue,
     value: Result<Plaintext, ReadError>,
 ) {
-    let source = format!("{class} {}", found.name);
-    if let Some(obstacle) = found.obstacle {
-        return target.fail(source, obstacle);
+    let source = format!("{class} {}", object.name);
+    if let Some(blocker) = object.obstacle {
+        return target.fail(source, blocker);
     }
-    let name = found.name.clone();
-    let labels = found.labels.clone();
+    let name = object.name.clone();
+    let labels = object.labels.clone();
     target.take(SourceValue { class, source, name, labels, value, note: "" }).await;
 }
 
@@ -95,11 +95,11 @@ async fn read_all(
     if io::stderr().is_terminal() {
         out::error_line("Starting a service in the old swarm that mounts the secrets ...");
     }
-    for some in secrets.chunks(MOUNTED_MAX) {
-        let service = OneTimeService::of(engine, some);
-        let read = match service.create(image, &node_id).await {
+    for batch in secrets.chunks(MOUNTED_MAX) {
+        let service = OneTimeService::of(engine, batch);
+        let result = match service.create(image, &node_id).await {
             Ok(()) => tokio::select! {
-                read = service.read() => Some(read),
+                result = service.read() => Some(result),
                 () = signals.next() => None,
             },
             Err(error) => Some(Err(error)),
@@ -111,9 +111,9 @@ async fn read_all(
             );
             target.fail(format!("service {name}"), hint);
         }
-        let taking = take_all(target, some, read.ok_or(DockerError::Interrupted)?);
+        let import = take_all(target, batch, result.ok_or(DockerError::Interrupted)?);
         tokio::select! {
-            () = taking => {}
+            () = import => {}
             () = signals.next() => return Err(DockerError::Interrupted.into()),
         }
     }
@@ -123,9 +123,9 @@ async fn read_all(
 async fn take_all(
     target: &mut Target,
     secrets: &[SwarmValue],
-    read: Result<Vec<Result<Plaintext, ReadError>>, ServiceError>,
+    result: Result<Vec<Result<Plaintext, ReadError>>, ServiceError>,
 ) {
-    match read {
+    match result {
         Ok(values) => {
             for (secret, value) in secrets.iter().zip(values) {
                 take(target, Class::Secret, secret, value).await;

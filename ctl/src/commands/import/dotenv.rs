@@ -52,10 +52,10 @@ struct Cursor<'a> {
 impl<'a> Cursor<'a> {
     /// Consumes and returns the next `bytes` bytes.
     fn take(&mut self, bytes: usize) -> &'a str {
-        let (taken, rest) = self.text.split_at_checked(bytes).unwrap_or((self.text, ""));
-        self.line += taken.matches('\n').count();
+        let (consumed, rest) = self.text.split_at_checked(bytes).unwrap_or((self.text, ""));
+        self.line += consumed.matches('\n').count();
         self.text = rest;
-        taken
+        consumed
     }
 
     /// Advances to `end`, which must be a suffix of the remaining input.
@@ -85,8 +85,8 @@ impl<'a> Cursor<'a> {
         let name = self.take(self.text.find(['=', ':', '\n']).unwrap_or(self.text.len())).trim();
         let has_value = self.text.starts_with(['=', ':']);
         self.take(1);
-        let is_fine = |letter: char| letter.is_alphanumeric() || "_.-[]".contains(letter);
-        if name.is_empty() || !name.chars().all(is_fine) {
+        let is_allowed = |c: char| c.is_alphanumeric() || "_.-[]".contains(c);
+        if name.is_empty() || !name.chars().all(is_allowed) {
             return Err(DotenvError::Name(line));
         }
         Ok((name.to_owned(), has_value))
@@ -94,7 +94,7 @@ impl<'a> Cursor<'a> {
 
     fn take_value(&mut self) -> Result<Content, DotenvError> {
         self.advance_to(
-            self.text.trim_start_matches(|one: char| one.is_whitespace() && one != '\n'),
+            self.text.trim_start_matches(|c: char| c.is_whitespace() && c != '\n'),
         );
         let Some(quote) = self.text.chars().next().filter(|first| "'\"".contains(*first)) else {
             let line = self.take(self.text.find('\n').unwrap_or(self.text.len()));
@@ -115,13 +115,13 @@ impl<'a> Cursor<'a> {
 /// Returns the offset of the first unescaped `quote`.
 fn length_before(text: &str, quote: char) -> Option<usize> {
     let mut is_escaped = false;
-    let mut letters = text.char_indices();
-    let end = letters.find(|(_, letter)| {
-        let is_end = *letter == quote && !is_escaped;
-        is_escaped = *letter == '\\' && !is_escaped;
+    let mut chars = text.char_indices();
+    let end = chars.find(|(_, c)| {
+        let is_end = *c == quote && !is_escaped;
+        is_escaped = *c == '\\' && !is_escaped;
         is_end
     });
-    end.map(|(at, _)| at)
+    end.map(|(offset, _)| offset)
 }
 
 /// Decodes a single-quoted value, in which only the quote itself can be escaped.
@@ -141,9 +141,9 @@ fn unescaped(quoted: &str) -> Content {
     let mut rest = quoted;
     while let Some((before, escape)) = rest.split_once('\\') {
         content.push(before);
-        let (letter, behind) = decode_escape(escape).unwrap_or(('\\', escape));
-        content.text.push(letter);
-        rest = behind;
+        let (c, after) = decode_escape(escape).unwrap_or(('\\', escape));
+        content.text.push(c);
+        rest = after;
     }
     content.push(rest);
     content
@@ -151,8 +151,8 @@ fn unescaped(quoted: &str) -> Content {
 
 /// Decodes one escape sequence, returning the character and the remaining input.
 fn decode_escape(escape: &str) -> Option<(char, &str)> {
-    let mut letters = escape.chars();
-    let letter = match letters.next()? {
+    let mut chars = escape.chars();
+    let c = match chars.next()? {
         'a' => '\u{7}',
         'b' => '\u{8}',
         'f' => '\u{c}',
@@ -161,10 +161,10 @@ fn decode_escape(escape: &str) -> Option<(char, &str)> {
         't' => '\t',
         'v' => '\u{b}',
         plain @ ('$' | '"' | '\\') => plain,
-        '0' => return octal(letters.as_str()),
+        '0' => return octal(chars.as_str()),
         _ => return None,
     };
-    Some((letter, letters.as_str()))
+    Some((c, chars.as_str()))
 }
 
 fn octal(digits: &str) -> Option<(char, &str)> {
@@ -185,12 +185,12 @@ impl Content {
     /// reference.
     fn push(&mut self, text: &str) {
         let mut rest = text;
-        while let Some((before, behind)) = rest.split_once('$') {
+        while let Some((before, after)) = rest.split_once('$') {
             self.text.push_str(before);
             self.text.push('$');
             let begins_name = |first: char| first.is_ascii_alphabetic() || "_{".contains(first);
-            self.has_variable |= behind.starts_with(begins_name);
-            rest = behind.strip_prefix('$').unwrap_or(behind);
+            self.has_variable |= after.starts_with(begins_name);
+            rest = after.strip_prefix('$').unwrap_or(after);
         }
         self.text.push_str(rest);
     }
@@ -210,7 +210,7 @@ mod tests {
     fn read(text: &str) -> Result<Vec<(String, Option<String>)>, DotenvError> {
         let variables = parse(text)?.into_iter();
         let value = |content: Content| content.text.to_string();
-        Ok(variables.map(|one| (one.name, one.value.map(value))).collect())
+        Ok(variables.map(|variable| (variable.name, variable.value.map(value))).collect())
     }
 
     #[test]
@@ -253,9 +253,9 @@ mod tests {
     #[test]
     fn parses_bare_names_comments_and_line_numbers() {
         let text = "# one\n\nA=1\n  # two=2\nB\nexportC=3\nD.e-f='4' E=5\nF=\"6\n7\"\n#";
-        let found = read(text).unwrap();
-        let found: Vec<_> =
-            found.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
+        let pairs = read(text).unwrap();
+        let pairs: Vec<_> =
+            pairs.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
         let expected = [
             ("A", Some("1")),
             ("B", None),
@@ -264,8 +264,8 @@ mod tests {
             ("E", Some("5")),
             ("F", Some("6\n7")),
         ];
-        assert_eq!(found, expected);
-        let lines: Vec<_> = parse(text).unwrap().iter().map(|one| one.line).collect();
+        assert_eq!(pairs, expected);
+        let lines: Vec<_> = parse(text).unwrap().iter().map(|variable| variable.line).collect();
         assert_eq!(lines, [3, 5, 6, 7, 7, 8]);
         assert_eq!(read("\n # nothing"), Ok(Vec::new()));
     }
@@ -283,8 +283,8 @@ mod tests {
             ("a$1", "a$1", false),
         ] {
             let variables = parse(&format!("A={value}")).unwrap_or_default();
-            let content = variables.into_iter().next().and_then(|one| one.value);
-            let content = content.map(|one| (one.text.to_string(), one.has_variable));
+            let content = variables.into_iter().next().and_then(|variable| variable.value);
+            let content = content.map(|content| (content.text.to_string(), content.has_variable));
             assert_eq!(content, Some((text.to_owned(), expected)), "{value}");
         }
     }

@@ -67,18 +67,18 @@ impl Engine {
             .header(CONTENT_TYPE, "application/json")
             .body(body.map_or_else(String::new, Value::to_string))
             .expect("paths are percent-encoded");
-        let failed = |reason| EngineError::Http { socket: self.0.clone(), reason };
-        let answer = http::send(UnixStream::connect(&self.0), request).await.map_err(failed)?;
-        let parsed = match answer.text() {
+        let http_error = |reason| EngineError::Http { socket: self.0.clone(), reason };
+        let response = http::send(UnixStream::connect(&self.0), request).await.map_err(http_error)?;
+        let parsed = match response.text() {
             "" => Ok(Value::Null),
             text => serde_json::from_str::<Value>(text).map_err(|_| EngineError::InvalidResponse),
         };
-        if answer.status.is_success() {
+        if response.status.is_success() {
             return parsed;
         }
         let parsed = parsed.unwrap_or_default();
-        let text = parsed["message"].as_str().unwrap_or(answer.status.as_str()).to_owned();
-        Err(EngineError::Refused { status: answer.status, text })
+        let text = parsed["message"].as_str().unwrap_or(response.status.as_str()).to_owned();
+        Err(EngineError::Refused { status: response.status, text })
     }
 
     /// Returns this machine's node ID in the source swarm.
@@ -90,12 +90,12 @@ impl Engine {
 
     /// Lists the source swarm's secrets or configs, sorted by name.
     pub(super) async fn list(&self, class: Class) -> Result<Vec<SwarmValue>, EngineError> {
-        let answer = self.send(Method::GET, &format!("/{class}s"), None).await?;
-        let all = answer.as_array().ok_or(EngineError::InvalidResponse)?.iter();
-        let mut all: Vec<SwarmValue> =
-            all.map(listed).collect::<Option<_>>().ok_or(EngineError::InvalidResponse)?;
-        all.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(all)
+        let response = self.send(Method::GET, &format!("/{class}s"), None).await?;
+        let objects = response.as_array().ok_or(EngineError::InvalidResponse)?.iter();
+        let mut objects: Vec<SwarmValue> =
+            objects.map(listed).collect::<Option<_>>().ok_or(EngineError::InvalidResponse)?;
+        objects.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(objects)
     }
 }
 
@@ -126,7 +126,7 @@ struct Driver {
 fn listed(value: &Value) -> Option<SwarmValue> {
     let Object { id, spec } = Object::deserialize(value).ok()?;
     let is_set = |driver: Option<Driver>| driver.is_some_and(|driver| !driver.name.is_empty());
-    let obstacle = if is_set(spec.templating) {
+    let blocker = if is_set(spec.templating) {
         Some(
             "it is a template that renders differently for each task: create it with --template-driver",
         )
@@ -141,7 +141,7 @@ fn listed(value: &Value) -> Option<SwarmValue> {
         name: spec.name,
         labels: spec.labels.unwrap_or_default(),
         data,
-        obstacle,
+        obstacle: blocker,
     })
 }
 
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn listed_objects_keep_labels_and_report_import_obstacles() {
-        for (spec, data, obstacle) in [
+        for (spec, data, blocker) in [
             (json!({"Name": "n", "Labels": {"a": "b"}}), "", ""),
             (json!({"Name": "n", "Labels": {"a": "b"}, "Data": "YSA9IDE="}), "a = 1", ""),
             (
@@ -171,13 +171,13 @@ mod tests {
             ),
             (json!({"Name": "n", "Labels": {"a": "b"}, "Driver": {"Name": "x"}}), "", "plugin"),
         ] {
-            let found = listed(&json!({"ID": "i", "Spec": spec})).unwrap();
-            assert_eq!((found.id.as_str(), found.name.as_str()), ("i", "n"));
-            assert_eq!(found.labels, Labels::from([("a".to_owned(), "b".to_owned())]));
-            assert_eq!(*found.data, data.as_bytes());
-            let reason = found.obstacle.unwrap_or_default();
+            let object = listed(&json!({"ID": "i", "Spec": spec})).unwrap();
+            assert_eq!((object.id.as_str(), object.name.as_str()), ("i", "n"));
+            assert_eq!(object.labels, Labels::from([("a".to_owned(), "b".to_owned())]));
+            assert_eq!(*object.data, data.as_bytes());
+            let reason = object.obstacle.unwrap_or_default();
             assert!(
-                reason.contains(obstacle) && reason.is_empty() == obstacle.is_empty(),
+                reason.contains(blocker) && reason.is_empty() == blocker.is_empty(),
                 "{reason}"
             );
         }

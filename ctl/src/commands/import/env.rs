@@ -44,7 +44,7 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
     let variables =
         dotenv::parse(text).map_err(|reason| EnvError::Syntax { file: file.clone(), reason })?;
     // If a name appears twice, the last value wins.
-    let last: BTreeMap<String, usize> =
+    let last_lines: BTreeMap<String, usize> =
         variables.iter().map(|variable| (variable.name.clone(), variable.line)).collect();
     let mut target = Target::open(host, args, &[Class::Secret]).await?;
     for variable in variables {
@@ -54,8 +54,8 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
             target.skip(source, format!("{name} takes its value from the environment"));
             continue;
         };
-        if let Some(later) = last.get(&name).filter(|later| **later != line) {
-            target.skip(source, format!("{name} is redefined on line {later}"));
+        if let Some(last_line) = last_lines.get(&name).filter(|last_line| **last_line != line) {
+            target.skip(source, format!("{name} is redefined on line {last_line}"));
             continue;
         }
         let note = if content.has_variable { VARIABLE } else { "" };

@@ -33,18 +33,18 @@ impl History<'_> {
         let exists =
             target.place(Class::Secret, self.name, self.path).map_err(PathError::Refused)?;
         let client = &target.client;
-        let known =
+        let existing =
             if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
-        let labels = [&known.labels, &self.metadata.labels, &target.labels];
+        let labels = [&existing.labels, &self.metadata.labels, &target.labels];
         self.metadata.labels = labels.into_iter().flat_map(Clone::clone).collect();
-        let continues = self.continues(&known);
+        let can_continue = self.continues(&existing);
         let has_metadata =
-            (&known.labels, known.settings) == (&self.metadata.labels, self.metadata.settings);
-        let deletions = self.deletions(&known);
-        if continues
+            (&existing.labels, existing.settings) == (&self.metadata.labels, self.metadata.settings);
+        let deletions = self.deletions(&existing);
+        if can_continue
             && has_metadata
             && deletions.is_empty()
-            && known.current == self.metadata.current
+            && existing.current == self.metadata.current
         {
             return Ok((Outcome::Same, String::new()));
         }
@@ -55,27 +55,27 @@ impl History<'_> {
         if target.is_dry_run {
             return Ok((Outcome::New, self.losses(0)));
         }
-        if !continues {
+        if !can_continue {
             return self.rotate(target).await;
         }
         if !has_metadata {
             client.import_metadata(self.name, &self.metadata).await?;
         }
         // Each version is current for a moment, so programs would receive outdated values.
-        let is_held =
+        let has_holders =
             exists && !client.inspect_secret(Class::Secret, self.name).await?.holders.is_empty();
-        self.append(client, known.current, is_held).await?;
+        self.append(client, existing.current, has_holders).await?;
         for version in deletions {
             client.import_deletion(self.name, version).await?;
         }
-        Ok((if exists { Outcome::Rotated } else { Outcome::Created }, self.losses(known.current)))
+        Ok((if exists { Outcome::Rotated } else { Outcome::Created }, self.losses(existing.current)))
     }
 
-    /// Returns whether the source's versions can follow the `known` ones under their own numbers.
-    fn continues(&self, known: &KvMetadata) -> bool {
-        let Some(newest) = known.versions.last() else { return true };
+    /// Returns whether the source's versions can follow the `existing` ones under their own numbers.
+    fn continues(&self, existing: &KvMetadata) -> bool {
+        let Some(newest) = existing.versions.last() else { return true };
         let is_behind = newest.number < self.metadata.current;
-        newest.number == known.current
+        newest.number == existing.current
             && self.version(newest.number).is_some_and(|original| {
                 original.created_at == newest.created_at
                     && (is_behind || newest.is_readable || !original.is_readable)
@@ -83,14 +83,14 @@ impl History<'_> {
     }
 
     fn version(&self, number: u32) -> Option<KvVersion> {
-        self.metadata.versions.iter().copied().find(|one| one.number == number)
+        self.metadata.versions.iter().copied().find(|version| version.number == number)
     }
 
     /// Returns the versions that were deleted or destroyed at the source after they were copied.
-    fn deletions(&self, known: &KvMetadata) -> Vec<KvVersion> {
-        let changed = known.versions.iter().filter_map(|copy| {
+    fn deletions(&self, existing: &KvMetadata) -> Vec<KvVersion> {
+        let changed = existing.versions.iter().filter_map(|copy| {
             let original =
-                self.version(copy.number).filter(|one| one.created_at == copy.created_at)?;
+                self.version(copy.number).filter(|version| version.created_at == copy.created_at)?;
             let is_deleted = copy.is_readable && !original.is_readable;
             (is_deleted || original.is_destroyed && !copy.is_destroyed).then_some(original)
         });
@@ -100,7 +100,7 @@ impl History<'_> {
     /// Returns the versions after `current` that fit within the limit on versions.
     fn missing(&self, current: u32) -> impl Iterator<Item = &KvVersion> {
         let after = current.max(self.metadata.current.saturating_sub(VERSIONS_KEPT_MAX));
-        self.metadata.versions.iter().filter(move |one| one.number > after)
+        self.metadata.versions.iter().filter(move |version| version.number > after)
     }
 
     async fn append(
@@ -110,8 +110,8 @@ impl History<'_> {
         only_newest: bool,
     ) -> Result<(), PathError> {
         let is_update = current > 0;
-        let is_wanted = |one: &&KvVersion| !only_newest || one.number == self.metadata.current;
-        for version in self.missing(current).filter(is_wanted) {
+        let should_copy = |version: &&KvVersion| !only_newest || version.number == self.metadata.current;
+        for version in self.missing(current).filter(should_copy) {
             let value = self.source.read_version(self.path, version.number).await?;
             let is_gap = value.is_none() && version.number < self.metadata.current;
             match client.import_version(self.name, current, *version, value).await {
@@ -131,8 +131,8 @@ impl History<'_> {
         };
         let note = "it has its own history here, so only the current value was imported";
         // The secret may require check-and-set.
-        let seen = target.client.inspect_secret(Class::Secret, self.name).await?.version_index;
-        Ok(match target.rotate(Class::Secret, self.name, value, NonZeroU64::new(seen)).await {
+        let version_index = target.client.inspect_secret(Class::Secret, self.name).await?.version_index;
+        Ok(match target.rotate(Class::Secret, self.name, value, NonZeroU64::new(version_index)).await {
             (Outcome::Rotated, version) => (Outcome::Rotated, format!("{version}; {note}")),
             other => other,
         })
@@ -140,8 +140,8 @@ impl History<'_> {
 
     /// Describes what cannot be copied from the versions after `current`.
     fn losses(&self, current: u32) -> String {
-        let deleted = self.missing(current).filter(|one| !one.is_readable && !one.is_destroyed);
-        let deleted = deleted.map(|one| format!("v{}", one.number)).collect::<Vec<_>>().join(", ");
+        let deleted = self.missing(current).filter(|version| !version.is_readable && !version.is_destroyed);
+        let deleted = deleted.map(|version| format!("v{}", version.number)).collect::<Vec<_>>().join(", ");
         let mut notes = Vec::new();
         if !deleted.is_empty() {
             notes.push(format!("no value for {deleted}: deleted at the source"));

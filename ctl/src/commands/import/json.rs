@@ -11,12 +11,12 @@ pub(super) fn members(object: &str) -> Option<Vec<(&str, &str)>> {
     let mut rest = object.trim_matches(BLANKS).strip_prefix('{')?.strip_suffix('}')?;
     let mut members = Vec::new();
     while !rest.trim_start_matches(BLANKS).is_empty() {
-        let (name, behind) = split_value(rest)?;
-        let (value, behind) = split_value(behind.strip_prefix(':')?)?;
+        let (name, after) = split_value(rest)?;
+        let (value, after) = split_value(after.strip_prefix(':')?)?;
         members.push((name, value));
-        rest = match behind.strip_prefix(',') {
+        rest = match after.strip_prefix(',') {
             Some(next) => next,
-            None if behind.is_empty() => behind,
+            None if after.is_empty() => after,
             None => return None,
         };
     }
@@ -25,25 +25,25 @@ pub(super) fn members(object: &str) -> Option<Vec<(&str, &str)>> {
 
 /// Returns the raw value of one member.
 pub(super) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
-    let is_it = |written: &str| text(written).is_some_and(|text| *text == name);
-    members(object)?.into_iter().find_map(|(written, value)| is_it(written).then_some(value))
+    let is_match = |literal: &str| text(literal).is_some_and(|text| *text == name);
+    members(object)?.into_iter().find_map(|(literal, value)| is_match(literal).then_some(value))
 }
 
 /// Splits off the first value, returning it and the rest of the input.
 fn split_value(json: &str) -> Option<(&str, &str)> {
     let json = json.trim_start_matches(BLANKS);
     let mut depth = 0_usize;
-    let mut is_text = false;
+    let mut in_string = false;
     let mut is_escaped = false;
-    let mut letters = json.char_indices();
-    let end = letters.find(|(_, letter)| {
-        if is_text {
-            is_text = *letter != '"' || is_escaped;
-            is_escaped = *letter == '\\' && !is_escaped;
+    let mut chars = json.char_indices();
+    let end = chars.find(|(_, c)| {
+        if in_string {
+            in_string = *c != '"' || is_escaped;
+            is_escaped = *c == '\\' && !is_escaped;
             return false;
         }
-        match letter {
-            '"' => is_text = true,
+        match c {
+            '"' => in_string = true,
             '{' | '[' => depth += 1,
             '}' | ']' | ',' | ':' if depth == 0 => return true,
             '}' | ']' => depth -= 1,
@@ -51,51 +51,51 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
         }
         false
     });
-    let is_whole = depth == 0 && !is_text;
-    let (value, behind) = json.split_at_checked(end.map_or(json.len(), |(at, _)| at))?;
+    let is_complete = depth == 0 && !in_string;
+    let (value, after) = json.split_at_checked(end.map_or(json.len(), |(offset, _)| offset))?;
     let value = value.trim_end_matches(BLANKS);
-    (is_whole && !value.is_empty()).then_some((value, behind))
+    (is_complete && !value.is_empty()).then_some((value, after))
 }
 
 /// Decodes a JSON string literal.
-pub(super) fn text(written: &str) -> Option<Zeroizing<String>> {
-    let mut rest = written.strip_prefix('"')?.strip_suffix('"')?;
+pub(super) fn text(literal: &str) -> Option<Zeroizing<String>> {
+    let mut rest = literal.strip_prefix('"')?.strip_suffix('"')?;
     // Decoding never makes the text longer, so this buffer is never reallocated.
     let mut text = Zeroizing::new(String::with_capacity(rest.len()));
     while let Some((before, escape)) = rest.split_once('\\') {
         text.push_str(before);
-        let (letter, behind) = decode_escape(escape)?;
-        text.push(letter);
-        rest = behind;
+        let (c, after) = decode_escape(escape)?;
+        text.push(c);
+        rest = after;
     }
     text.push_str(rest);
     Some(text)
 }
 
 fn decode_escape(escape: &str) -> Option<(char, &str)> {
-    let mut letters = escape.chars();
-    let letter = match letters.next()? {
+    let mut chars = escape.chars();
+    let c = match chars.next()? {
         'b' => '\u{8}',
         'f' => '\u{c}',
         'n' => '\n',
         'r' => '\r',
         't' => '\t',
         plain @ ('"' | '\\' | '/') => plain,
-        'u' => return unicode(letters.as_str()),
+        'u' => return unicode(chars.as_str()),
         _ => return None,
     };
-    Some((letter, letters.as_str()))
+    Some((c, chars.as_str()))
 }
 
 /// Decodes a `\u` escape, which is four hex digits or a surrogate pair.
 fn unicode(digits: &str) -> Option<(char, &str)> {
     let (first, rest) = unit(digits)?;
-    if let Some(letter) = char::from_u32(first.into()) {
-        return Some((letter, rest));
+    if let Some(c) = char::from_u32(first.into()) {
+        return Some((c, rest));
     }
     let (second, rest) = unit(rest.strip_prefix("\\u")?)?;
-    let letter = char::decode_utf16([first, second]).next()?.ok()?;
-    Some((letter, rest))
+    let c = char::decode_utf16([first, second]).next()?.ok()?;
+    Some((c, rest))
 }
 
 fn unit(digits: &str) -> Option<(u16, &str)> {
@@ -136,16 +136,16 @@ mod tests {
 
     #[test]
     fn truncated_objects_are_rejected() {
-        let whole = r#"{"data":{"a":"b\"{","c":[1,2]},"d":"e"}"#;
-        assert!(members(whole).is_some());
-        for length in 0..whole.len() {
-            assert_eq!(members(whole.get(..length).unwrap()), None, "{length} bytes");
+        let object = r#"{"data":{"a":"b\"{","c":[1,2]},"d":"e"}"#;
+        assert!(members(object).is_some());
+        for length in 0..object.len() {
+            assert_eq!(members(object.get(..length).unwrap()), None, "{length} bytes");
         }
     }
 
     #[test]
     fn decodes_json_strings() {
-        for (written, expected) in [
+        for (literal, expected) in [
             (r#""""#, Some("")),
             (r#""a\"b\\c\/d""#, Some("a\"b\\c/d")),
             (r#""\b\f\n\r\t""#, Some("\u{8}\u{c}\n\r\t")),
@@ -157,7 +157,7 @@ mod tests {
             ("1", None),
             ("\"", None),
         ] {
-            assert_eq!(text(written).as_deref().map(String::as_str), expected, "{written}");
+            assert_eq!(text(literal).as_deref().map(String::as_str), expected, "{literal}");
         }
     }
 

@@ -48,17 +48,17 @@ impl Mount {
     }
 
     /// Parses Vault's description of a mount, and checks that the mount is a KV engine.
-    pub(super) fn parse(path: &str, answer: &str) -> Result<Self, KvError> {
-        let answer: Value = serde_json::from_str(answer).map_err(|_| KvError::InvalidResponse)?;
-        let mount = &answer["data"];
+    pub(super) fn parse(path: &str, response: &str) -> Result<Self, KvError> {
+        let response: Value = serde_json::from_str(response).map_err(|_| KvError::InvalidResponse)?;
+        let mount = &response["data"];
         let kind = mount["type"].as_str().ok_or(KvError::InvalidResponse)?;
         let path = path.to_owned();
         // `generic` is the old name for KV version 1.
         if !["kv", "generic"].contains(&kind) {
             return Err(KvError::OtherEngine { path, kind: kind.to_owned() });
         }
-        let is_second = mount["options"]["version"] == "2";
-        let layout = if is_second { KvVersion::Versioned } else { KvVersion::Plain };
+        let is_v2 = mount["options"]["version"] == "2";
+        let layout = if is_v2 { KvVersion::Versioned } else { KvVersion::Plain };
         Ok(Self { path, layout })
     }
 
@@ -87,8 +87,8 @@ impl Mount {
     }
 
     /// Parses the response to a read request. The response may describe a deleted value.
-    pub(super) fn secret(&self, answer: &str) -> Option<Secret> {
-        let data = json::member(answer, "data")?;
+    pub(super) fn secret(&self, response: &str) -> Option<Secret> {
+        let data = json::member(response, "data")?;
         match self.layout {
             KvVersion::Plain => object(data),
             KvVersion::Versioned => match json::member(data, "data")? {
@@ -109,16 +109,16 @@ fn object(text: &str) -> Option<Secret> {
 }
 
 /// Parses a list response. Directory names end with a slash.
-pub(super) fn names(answer: &str) -> Option<Vec<String>> {
-    let answer: Value = serde_json::from_str(answer).ok()?;
-    let names = answer["data"]["keys"].as_array()?.iter();
+pub(super) fn names(response: &str) -> Option<Vec<String>> {
+    let response: Value = serde_json::from_str(response).ok()?;
+    let names = response["data"]["keys"].as_array()?.iter();
     names.map(|name| name.as_str().map(str::to_owned)).collect()
 }
 
 /// Extracts the message from an error response, if there is one.
-pub(super) fn error_message(answer: &str) -> Option<String> {
-    let answer: Value = serde_json::from_str(answer).ok()?;
-    let errors: Vec<&str> = answer["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
+pub(super) fn error_message(response: &str) -> Option<String> {
+    let response: Value = serde_json::from_str(response).ok()?;
+    let errors: Vec<&str> = response["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
     // Collapse indented, multi-line messages into one line.
     let words: Vec<&str> = errors.iter().flat_map(|text| text.split_whitespace()).collect();
     (!words.is_empty()).then(|| words.join(" "))
@@ -137,18 +137,18 @@ mod tests {
     const PLAIN: &str = r#"{"data":{"type":"kv","path":"kv/","options":null}}"#;
     const VERSIONED: &str = r#"{"data":{"type":"kv","path":"kv/","options":{"version":"2"}}}"#;
 
-    fn mount(answer: &str) -> Mount {
-        Mount::parse("kv", answer).unwrap()
+    fn mount(response: &str) -> Mount {
+        Mount::parse("kv", response).unwrap()
     }
 
     #[test]
     fn api_paths_depend_on_kv_version() {
-        for (answer, list, read) in [
+        for (response, list_path, read_path) in [
             (PLAIN, "/v1/kv/a%20b/?list=true", "/v1/kv/a%20b/c"),
             (VERSIONED, "/v1/kv/metadata/a%20b/?list=true", "/v1/kv/data/a%20b/c"),
         ] {
-            let mount = mount(answer);
-            assert_eq!((mount.list("a b/").as_str(), mount.read("a b/c").as_str()), (list, read));
+            let mount = mount(response);
+            assert_eq!((mount.list("a b/").as_str(), mount.read("a b/c").as_str()), (list_path, read_path));
         }
         let other = Mount::parse("pki", r#"{"data":{"type":"pki"}}"#);
         let path = "pki".to_owned();
@@ -164,9 +164,9 @@ mod tests {
             r#"{{"request_id":"r","data":{{"data":{data},"metadata":{{"destroyed":false,"version":3}}}}}}"#
         );
         let plain = format!(r#"{{"lease_duration":2764800,"data":{data},"auth":null}}"#);
-        for (kind, answer) in [(PLAIN, plain), (VERSIONED, versioned)] {
-            let Some(Secret::Object(text)) = mount(kind).secret(&answer) else {
-                panic!("{answer}")
+        for (kind, response) in [(PLAIN, plain), (VERSIONED, versioned)] {
+            let Some(Secret::Object(text)) = mount(kind).secret(&response) else {
+                panic!("{response}")
             };
             assert_eq!(*text, data);
         }
@@ -174,21 +174,21 @@ mod tests {
 
     #[test]
     fn deleted_value_differs_from_malformed_response() {
-        let gone = |metadata: &str| {
-            let answer = format!(r#"{{"data":{{"data":null,"metadata":{metadata}}}}}"#);
-            match mount(VERSIONED).secret(&answer) {
+        let deletion_reason = |metadata: &str| {
+            let response = format!(r#"{{"data":{{"data":null,"metadata":{metadata}}}}}"#);
+            match mount(VERSIONED).secret(&response) {
                 Some(Secret::Gone(reason)) => Some(reason),
                 Some(Secret::Object(_)) | None => None,
             }
         };
         assert_eq!(
-            gone(r#"{"deletion_time":"2026-01-02","destroyed":false}"#),
+            deletion_reason(r#"{"deletion_time":"2026-01-02","destroyed":false}"#),
             Some("it was deleted")
         );
-        assert_eq!(gone(r#"{"destroyed":true}"#), Some("it was destroyed"));
-        for answer in ["", "{}", r#"{"data":null}"#, r#"{"data":{"data":[]}}"#, r#"{"errors":[]}"#]
+        assert_eq!(deletion_reason(r#"{"destroyed":true}"#), Some("it was destroyed"));
+        for response in ["", "{}", r#"{"data":null}"#, r#"{"data":{"data":[]}}"#, r#"{"errors":[]}"#]
         {
-            assert!(mount(VERSIONED).secret(answer).is_none(), "{answer}");
+            assert!(mount(VERSIONED).secret(response).is_none(), "{response}");
         }
         assert!(mount(PLAIN).secret(r#"{"data":null}"#).is_none());
     }

@@ -56,32 +56,32 @@ impl Settings {
 /// destination mount would affect secrets that are not being imported.
 pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1::KvMetadata> {
     let Envelope::<Metadata> { data } = serde_json::from_str(response).ok()?;
-    let own = Settings::parse(response)?;
-    let version = |(number, one): (u32, Version)| {
-        let created_at = nanos(&one.created_time)?;
-        let deleted_at = nanos(&one.deletion_time)?;
-        let is_readable = !one.destroyed && !(1..=now_ns).contains(&deleted_at);
+    let secret = Settings::parse(response)?;
+    let convert = |(number, version): (u32, Version)| {
+        let created_at = nanos(&version.created_time)?;
+        let deleted_at = nanos(&version.deletion_time)?;
+        let is_readable = !version.destroyed && !(1..=now_ns).contains(&deleted_at);
         Some(v1::KvVersion {
             number,
             created_at,
             deleted_at,
-            is_destroyed: one.destroyed,
+            is_destroyed: version.destroyed,
             is_readable,
         })
     };
     // The limit must be high enough for every version, even if it was lowered or the mount's is
     // unknown.
-    let limit = own.max_versions.max(mount.max_versions);
+    let limit = secret.max_versions.max(mount.max_versions);
     let count = u32::try_from(data.versions.len()).ok()?;
     let is_default = limit == 0 && count <= VersionLimit::OF_PATHS.versions();
-    let lifetimes = [own.delete_after_secs()?, mount.delete_after_secs()?];
+    let lifetimes = [secret.delete_after_secs()?, mount.delete_after_secs()?];
     let settings = v1::KvSettings {
         max_versions: Some(if is_default { 0 } else { limit.max(count).min(VERSIONS_KEPT_MAX) }),
-        cas_required: Some(own.cas_required || mount.cas_required),
+        cas_required: Some(secret.cas_required || mount.cas_required),
         delete_after_secs: Some(lifetimes.into_iter().filter(|secs| *secs > 0).min().unwrap_or(0)),
     };
     Some(v1::KvMetadata {
-        versions: data.versions.into_iter().map(version).collect::<Option<_>>()?,
+        versions: data.versions.into_iter().map(convert).collect::<Option<_>>()?,
         current: data.current_version,
         settings: Some(settings),
         labels: data.labels.unwrap_or_default(),

@@ -86,8 +86,8 @@ impl<'a> OneTimeService<'a> {
 
     /// Waits for the task to start, and then reads the secrets in order.
     pub(super) async fn read(&self) -> Result<Vec<Result<Plaintext, ReadError>>, ServiceError> {
-        let process = self.process().await?;
-        let root = File::open(format!("/proc/{process}/root"))
+        let pid = self.process().await?;
+        let root = File::open(format!("/proc/{pid}/root"))
             .map_err(|error| ServiceError::Process(os_error(&error)))?;
         let read = |secret: &SwarmValue| {
             Plaintext::read(Class::Secret, &secret.name, || open(&root, &secret.id))
@@ -107,12 +107,12 @@ impl<'a> OneTimeService<'a> {
     async fn process(&self) -> Result<u64, ServiceError> {
         let filters = quoted(&json!({"service": [self.name]}).to_string());
         let path = format!("/tasks?filters={filters}");
-        let late = Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + START_DEADLINE;
         loop {
             match task_status(&self.engine.send(Method::GET, &path, None).await?) {
-                TaskStatus::Running(process) => return Ok(process),
+                TaskStatus::Running(pid) => return Ok(pid),
                 TaskStatus::Ended(reason) => return Err(ServiceError::Ended(reason)),
-                TaskStatus::Starting(state) if Instant::now() > late => {
+                TaskStatus::Starting(state) if Instant::now() > deadline => {
                     return Err(ServiceError::TimedOut(state));
                 }
                 TaskStatus::Starting(_) => sleep(POLL_EVERY).await,
@@ -155,9 +155,9 @@ fn task_status(tasks: &Value) -> TaskStatus {
     let status = &tasks[0]["Status"];
     let state = status["State"].as_str().unwrap_or("new");
     let error = status["Err"].as_str().filter(|error| !error.is_empty()).map(str::to_owned);
-    let process = status["ContainerStatus"]["PID"].as_u64().filter(|process| *process > 0);
-    match (state, process, error) {
-        ("running", Some(process), _) => TaskStatus::Running(process),
+    let pid = status["ContainerStatus"]["PID"].as_u64().filter(|pid| *pid > 0);
+    match (state, pid, error) {
+        ("running", Some(pid), _) => TaskStatus::Running(pid),
         // The task cannot be scheduled, for example because this node is drained.
         ("pending", _, Some(error)) => TaskStatus::Ended(error),
         ("complete" | "shutdown" | "failed" | "rejected" | "remove" | "orphaned", _, error) => {
@@ -179,21 +179,21 @@ mod tests {
     #[test]
     fn classifies_task_as_starting_running_or_stopped() {
         let task = |status: Value| task_status(&json!([{"Status": status}]));
-        let comes = |state: &str| TaskStatus::Starting(state.to_owned());
+        let starting = |state: &str| TaskStatus::Starting(state.to_owned());
         let ended = |reason: &str| TaskStatus::Ended(reason.to_owned());
         for (status, expected) in [
             (json!({"State": "running", "ContainerStatus": {"PID": 7}}), TaskStatus::Running(7)),
-            (json!({"State": "running", "ContainerStatus": {"PID": 0}}), comes("running")),
-            (json!({"State": "pending"}), comes("pending")),
+            (json!({"State": "running", "ContainerStatus": {"PID": 0}}), starting("running")),
+            (json!({"State": "pending"}), starting("pending")),
             (json!({"State": "pending", "Err": "no suitable node"}), ended("no suitable node")),
-            (json!({"State": "preparing", "Err": ""}), comes("preparing")),
+            (json!({"State": "preparing", "Err": ""}), starting("preparing")),
             (json!({"State": "rejected", "Err": "No such image"}), ended("No such image")),
             (json!({"State": "complete"}), ended("complete")),
         ] {
-            let shown = status.to_string();
-            assert_eq!(task(status), expected, "{shown}");
+            let label = status.to_string();
+            assert_eq!(task(status), expected, "{label}");
         }
-        assert_eq!(task_status(&json!([])), comes("new"));
+        assert_eq!(task_status(&json!([])), starting("new"));
     }
 
     #[test]

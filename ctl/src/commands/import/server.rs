@@ -43,7 +43,7 @@ impl Address {
 
     fn of(text: &str) -> Option<Self> {
         let url: Uri = text.parse().ok()?;
-        let (is_encrypted, usual_port) = match url.scheme_str()? {
+        let (is_encrypted, default_port) = match url.scheme_str()? {
             "https" => (true, 443),
             "http" => (false, 80),
             _ => return None,
@@ -56,7 +56,7 @@ impl Address {
             is_encrypted,
             authority: authority.to_owned(),
             host: url.host()?.trim_matches(['[', ']']).to_owned(),
-            port: url.port_u16().unwrap_or(usual_port),
+            port: url.port_u16().unwrap_or(default_port),
             prefix: url.path().trim_end_matches('/').to_owned(),
         })
     }
@@ -83,11 +83,11 @@ impl Server {
         let request = request.body(String::new()).expect("the path is percent-encoded");
         let connecting = TcpStream::connect((host.as_str(), *port));
         let Some(tls) = &self.tls else { return http::send(connecting, request).await };
-        let shaking = async {
+        let handshake = async {
             let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
             tls.connect(name, connecting.await?).await
         };
-        http::send(shaking, request).await
+        http::send(handshake, request).await
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
             ("http://vault", false),
             ("http://10.0.0.1", false),
         ] {
-            assert_eq!(Address::parse(text).map(|one| one.is_loopback()), Ok(expected), "{text}");
+            assert_eq!(Address::parse(text).map(|address| address.is_loopback()), Ok(expected), "{text}");
         }
     }
 }

@@ -66,8 +66,8 @@ impl Target {
         let client = Client::connect(host).await?;
         let mut existing = BTreeSet::new();
         for class in classes {
-            let listed = client.list_secrets(*class, Vec::new()).await?;
-            existing.extend(listed.iter().map(|one| (*class, Folded::of(&one.spec().name))));
+            let secrets = client.list_secrets(*class, Vec::new()).await?;
+            existing.extend(secrets.iter().map(|secret| (*class, Folded::of(&secret.spec().name))));
         }
         Ok(Self {
             client,
@@ -93,15 +93,15 @@ impl Target {
     }
 
     /// Imports one value and records the outcome.
-    pub(super) async fn take(&mut self, found: SourceValue) {
-        let SourceValue { class, source, name, labels, value, note } = found;
+    pub(super) async fn take(&mut self, source_value: SourceValue) {
+        let SourceValue { class, source, name, labels, value, note } = source_value;
         let name = format!("{}{name}", self.prefix);
         let (outcome, detail) = match value {
             Ok(value) => self.store(class, &name, &source, value, labels).await,
             Err(ReadError::Empty(_)) => (Outcome::Skipped, "it is empty".to_owned()),
             Err(error) => (Outcome::Failed, error.to_string()),
         };
-        let details = [detail.as_str(), note].into_iter().filter(|one| !one.is_empty());
+        let details = [detail.as_str(), note].into_iter().filter(|text| !text.is_empty());
         let detail = details.collect::<Vec<_>>().join("; ");
         self.report.add(Line { class, source, name, outcome, detail });
     }
@@ -198,9 +198,9 @@ impl Target {
 
     /// Prints the report. Returns an error if any value could not be imported, or if there was
     /// nothing to import.
-    pub(super) fn finish(self, place: &str) -> Result<(), Failure> {
+    pub(super) fn finish(self, source: &str) -> Result<(), Failure> {
         if self.report.is_empty() {
-            return Err(Failure::new(format_args!("there is nothing to import in {place}")));
+            return Err(Failure::new(format_args!("there is nothing to import in {source}")));
         }
         self.report.print(&self.format)?;
         if self.is_dry_run && self.format == Format::Table {

@@ -78,11 +78,11 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
     target.has_objects = true;
     // A stack of paths to visit. A trailing slash marks a directory, and the empty path is the
     // root.
-    let mut open = first_paths(&args.path);
-    let mut seen = 0;
-    while let Some(path) = open.pop() {
-        seen += 1;
-        if seen > IMPORT_MAX {
+    let mut pending = first_paths(&args.path);
+    let mut visited = 0;
+    while let Some(path) = pending.pop() {
+        visited += 1;
+        if visited > IMPORT_MAX {
             let reason =
                 format!("there are more than {IMPORT_MAX} paths: import the rest separately");
             target.fail(path, reason);
@@ -90,7 +90,7 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
         }
         if path.is_empty() || path.ends_with('/') {
             match list(&source.server, &source.mount, &path).await {
-                Ok(names) => open.extend(names.iter().rev().map(|name| format!("{path}{name}"))),
+                Ok(names) => pending.extend(names.iter().rev().map(|name| format!("{path}{name}"))),
                 Err(error) => target.fail(path, error.to_string()),
             }
             continue;
@@ -99,17 +99,17 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
             target.fail(path, error.to_string());
         }
     }
-    let typed = args.path.trim_matches('/');
-    target.finish(&format!("{path}/{typed} (the path is relative to the mount)"))
+    let requested = args.path.trim_matches('/');
+    target.finish(&format!("{path}/{requested} (the path is relative to the mount)"))
 }
 
 /// Returns the paths to visit first. There can be two, because in Vault the same path can name both
 /// a secret and a directory.
-fn first_paths(typed: &str) -> Vec<String> {
-    let path = typed.trim_matches('/');
+fn first_paths(requested: &str) -> Vec<String> {
+    let path = requested.trim_matches('/');
     match path {
         "" => vec![String::new()],
-        _ if typed.ends_with('/') => vec![format!("{path}/")],
+        _ if requested.ends_with('/') => vec![format!("{path}/")],
         _ => vec![format!("{path}/"), path.to_owned()],
     }
 }
@@ -120,7 +120,7 @@ impl Source {
         let mut settings = Settings::default();
         if let Some(config) = mount.versioned("config") {
             match Settings::parse(server.get(&config).await?.text()) {
-                Some(found) => settings = found,
+                Some(parsed) => settings = parsed,
                 None => out::error_line(format_args!(
                     "cannot read {path}/config, so the mount's settings are not imported"
                 )),
@@ -134,16 +134,16 @@ impl Source {
         let Some(endpoint) = self.mount.versioned(&format!("metadata/{path}")) else {
             return self.import_current(target, path, "").await;
         };
-        let answer = self.server.get(&endpoint).await?;
-        let metadata = match answer.status {
-            StatusCode::OK => metadata::parse(answer.text(), &self.settings, clock::now_ns())
+        let response = self.server.get(&endpoint).await?;
+        let metadata = match response.status {
+            StatusCode::OK => metadata::parse(response.text(), &self.settings, clock::now_ns())
                 .ok_or(KvError::InvalidResponse)?,
             StatusCode::NOT_FOUND => return Ok(()),
             StatusCode::FORBIDDEN => {
                 let note = "current value only: the token may not read its metadata";
                 return self.import_current(target, path, note).await;
             }
-            status => return Err(refused(status, answer.text())),
+            status => return Err(refused(status, response.text())),
         };
         let name = format!("{}{}/{path}", target.prefix, self.mount.path);
         let history = History { source: self, path, name: &name, metadata };
@@ -190,42 +190,42 @@ impl Source {
 }
 
 async fn find_mount(server: &Server, path: &str) -> Result<Mount, PathError> {
-    let answer = server.get(&Mount::info_path(path)).await?;
-    if !answer.status.is_success() {
-        return Err(refused(answer.status, answer.text()));
+    let response = server.get(&Mount::info_path(path)).await?;
+    if !response.status.is_success() {
+        return Err(refused(response.status, response.text()));
     }
-    Ok(Mount::parse(path, answer.text())?)
+    Ok(Mount::parse(path, response.text())?)
 }
 
 /// Lists a directory. Vault reports an empty directory as not found.
 async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String>, PathError> {
-    let answer = server.get(&mount.list(folder)).await?;
-    match answer.status {
+    let response = server.get(&mount.list(folder)).await?;
+    match response.status {
         StatusCode::NOT_FOUND => Ok(Vec::new()),
         status if status.is_success() => {
-            kv::names(answer.text()).ok_or(PathError::InvalidResponse(KvError::InvalidResponse))
+            kv::names(response.text()).ok_or(PathError::InvalidResponse(KvError::InvalidResponse))
         }
-        status => Err(refused(status, answer.text())),
+        status => Err(refused(status, response.text())),
     }
 }
 
 /// Reads a secret, or returns `None` if it does not exist.
 async fn read(server: &Server, mount: &Mount, endpoint: &str) -> Result<Option<Secret>, PathError> {
-    let answer = server.get(endpoint).await?;
-    match answer.status {
+    let response = server.get(endpoint).await?;
+    match response.status {
         // A deleted secret returns 404, but the body still describes it.
-        StatusCode::NOT_FOUND => Ok(mount.secret(answer.text())),
+        StatusCode::NOT_FOUND => Ok(mount.secret(response.text())),
         status if status.is_success() => mount
-            .secret(answer.text())
+            .secret(response.text())
             .map(Some)
             .ok_or(PathError::InvalidResponse(KvError::InvalidResponse)),
-        status => Err(refused(status, answer.text())),
+        status => Err(refused(status, response.text())),
     }
 }
 
-fn refused(status: StatusCode, answer: &str) -> PathError {
+fn refused(status: StatusCode, response: &str) -> PathError {
     PathError::Refused(
-        kv::error_message(answer).unwrap_or_else(|| format!("the server returned {status}")),
+        kv::error_message(response).unwrap_or_else(|| format!("the server returned {status}")),
     )
 }
 
@@ -246,13 +246,13 @@ fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
 
 /// Reads the token from `file`, or else from the same places as the Vault CLI.
 fn token(file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, VaultError> {
-    let own = env::var("VAULT_TOKEN").map(|token| Zeroizing::new(token.into_bytes()));
-    if let (None, Some(token)) = (file, own.ok().filter(|token| !token.is_empty())) {
+    let from_env = env::var("VAULT_TOKEN").map(|token| Zeroizing::new(token.into_bytes()));
+    if let (None, Some(token)) = (file, from_env.ok().filter(|token| !token.is_empty())) {
         return Ok(token);
     }
     let home = env::var_os("HOME").map(|home| PathBuf::from(home).join(".vault-token"));
-    let usual = home.filter(|path| path.exists());
-    let path = file.map(Path::to_owned).or(usual).ok_or(VaultError::NoToken)?;
+    let default_path = home.filter(|path| path.exists());
+    let path = file.map(Path::to_owned).or(default_path).ok_or(VaultError::NoToken)?;
     let token = plaintext::read_file(&path, TOKEN_BYTES_MAX).map_err(|error| {
         VaultError::Unreadable { file: path.display().to_string(), reason: os_error(&error) }
     })?;
@@ -265,14 +265,14 @@ mod tests {
 
     #[test]
     fn ambiguous_path_is_tried_as_secret_and_directory() {
-        for (typed, expected) in [
+        for (requested, expected) in [
             ("app", &["app/", "app"][..]),
             ("/app/db", &["app/db/", "app/db"]),
             ("app/", &["app/"]),
             ("/", &[""]),
             ("", &[""]),
         ] {
-            assert_eq!(first_paths(typed), expected, "{typed}");
+            assert_eq!(first_paths(requested), expected, "{requested}");
         }
     }
 }

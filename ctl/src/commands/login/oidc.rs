@@ -69,13 +69,13 @@ pub(super) async fn id_token(
         None => tls::connector(None)?,
     };
     let endpoints = discover(&provider.url, &tls).await?;
-    let failed = |error: io::Error| BrowserError::Listen(os_error(&error));
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
-    let redirect = format!("http://{}/callback", listener.local_addr().map_err(failed)?);
+    let listen_error = |error: io::Error| BrowserError::Listen(os_error(&error));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(listen_error)?;
+    let redirect = format!("http://{}/callback", listener.local_addr().map_err(listen_error)?);
     let state = random::hex::<16>();
     let verifier = Zeroizing::new(random::hex::<32>());
     let client = web::form(&[("client_id", &provider.client_id), ("redirect_uri", &redirect)]);
-    let asked = web::form(&[
+    let params = web::form(&[
         ("response_type", "code"),
         ("scope", format!("openid {}", provider.scopes).trim_end()),
         ("state", &state),
@@ -83,9 +83,9 @@ pub(super) async fn id_token(
         ("code_challenge", &encode_url(digest(&SHA256, verifier.as_bytes()).as_ref())),
         ("code_challenge_method", "S256"),
     ]);
-    open(&web::with_query(endpoints.authorization.as_str(), &format!("{client}&{asked}")));
+    open(&web::with_query(endpoints.authorization.as_str(), &format!("{client}&{params}")));
     let query = timeout(BROWSER_TIMEOUT, wait_for_redirect(&listener, &state)).await;
-    let query = query.map_err(|_| BrowserError::TimedOut)?.map_err(failed)?;
+    let query = query.map_err(|_| BrowserError::TimedOut)?.map_err(listen_error)?;
     let code = code_of(&query, &provider.url, endpoints.sends_issuer)?;
     let grant = web::form(&[
         ("grant_type", "authorization_code"),
@@ -93,23 +93,23 @@ pub(super) async fn id_token(
         ("code_verifier", &verifier),
     ]);
     let request = Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-    let answer = web::send(&endpoints.token, &tls, request, format!("{client}&{grant}")).await?;
-    Ok(web::field(&endpoints.token, &answer, "id_token")?)
+    let response = web::send(&endpoints.token, &tls, request, format!("{client}&{grant}")).await?;
+    Ok(web::field(&endpoints.token, &response, "id_token")?)
 }
 
 async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure> {
     let url = HttpsUrl::parse(&jwt::discovery_url(issuer))?;
-    let answer = web::send(&url, tls, Request::builder(), String::new()).await?;
+    let response = web::send(&url, tls, Request::builder(), String::new()).await?;
     let endpoint = |field| {
-        let reported = jwt::discovered(answer.text().as_bytes(), issuer, field);
+        let reported = jwt::discovered(response.text().as_bytes(), issuer, field);
         HttpsUrl::parse(&reported.map_err(|error| WebError::at(&url, error))?)
             .map_err(|error| WebError::at(&url, format_args!("{field}: {error}")))
     };
-    let all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
+    let document: Value = serde_json::from_str(response.text()).unwrap_or_default();
     Ok(Endpoints {
         authorization: endpoint("authorization_endpoint")?,
         token: endpoint("token_endpoint")?,
-        sends_issuer: all["authorization_response_iss_parameter_supported"] == true,
+        sends_issuer: document["authorization_response_iss_parameter_supported"] == true,
     })
 }
 
@@ -123,13 +123,13 @@ fn open(url: &str) {
 /// `state` are ignored, since any web page or local user can send them.
 async fn wait_for_redirect(listener: &TcpListener, state: &str) -> io::Result<String> {
     let accepted = stream::repeat(()).then(|()| listener.accept());
-    let answered = accepted.map(async |accepted| match accepted {
+    let responses = accepted.map(async |accepted| match accepted {
         Ok((stream, _)) => timeout(REQUEST_TIMEOUT, answer(stream, state)).await.ok()?.map(Ok),
         Err(error) => Some(Err(error)),
     });
-    let mut found =
-        Box::pin(answered.buffer_unordered(CONNECTIONS_MAX).filter_map(async |one| one));
-    found.next().await.expect("the accept stream never ends")
+    let mut queries =
+        Box::pin(responses.buffer_unordered(CONNECTIONS_MAX).filter_map(async |query| query));
+    queries.next().await.expect("the accept stream never ends")
 }
 
 async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
@@ -182,9 +182,9 @@ mod tests {
     #[tokio::test]
     async fn idle_connections_and_wrong_state_are_ignored() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let addr = listener.local_addr().unwrap();
         let visit = async |state: &str| {
-            let mut stream = TcpStream::connect(at).await.unwrap();
+            let mut stream = TcpStream::connect(addr).await.unwrap();
             let mut page = String::new();
             let request = format!("GET /callback?state={state} HTTP/1.1\r\nHost: h\r\n\r\n");
             stream.write_all(request.as_bytes()).await.unwrap();
@@ -192,7 +192,7 @@ mod tests {
             page
         };
         let browsing = async {
-            let _silent = TcpStream::connect(at).await.unwrap();
+            let _silent = TcpStream::connect(addr).await.unwrap();
             assert!(visit("forged").await.starts_with("HTTP/1.1 404"));
             assert!(visit("own").await.starts_with("HTTP/1.1 200"));
         };

@@ -64,8 +64,8 @@ impl Credential {
     pub(super) fn from_environment() -> Result<Option<Self>, Failure> {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         let file = |name| variable(name).map(PathBuf::from);
-        if let Some(named) = Self::of_files(file("COFFER_TOKEN_FILE"), file("COFFER_JWT_FILE"))? {
-            return Ok(Some(named));
+        if let Some(credential) = Self::of_files(file("COFFER_TOKEN_FILE"), file("COFFER_JWT_FILE"))? {
+            return Ok(Some(credential));
         }
         if let Some(jwt) = variable(JWT_VARIABLE).map(Zeroizing::new) {
             return Self::of_jwt(&jwt).map(Some);
@@ -131,6 +131,6 @@ async fn fetch_github_jwt(url: &str, bearer: &str, audience: &str) -> Result<Str
     };
     header.set_sensitive(true);
     let request = Request::builder().header(AUTHORIZATION, header);
-    let answer = web::send(&url, &tls::connector(None)?, request, String::new()).await?;
-    Ok(web::field(&url, &answer, "value")?)
+    let response = web::send(&url, &tls::connector(None)?, request, String::new()).await?;
+    Ok(web::field(&url, &response, "value")?)
 }

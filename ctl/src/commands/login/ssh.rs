@@ -45,30 +45,30 @@ pub(super) enum SignError {
 
 /// Checks that a key file exists and returns its absolute path.
 pub(super) fn existing(file: &Path) -> Result<PathBuf, SignError> {
-    let found = file.metadata().and_then(|_| std::path::absolute(file));
-    found.map_err(|error| SignError::Missing { file: file.to_owned(), reason: os_error(&error) })
+    let path = file.metadata().and_then(|_| std::path::absolute(file));
+    path.map_err(|error| SignError::Missing { file: file.to_owned(), reason: os_error(&error) })
 }
 
 /// Returns the first supported public key in the SSH agent, in the format of a `.pub` file.
 pub(super) fn first_in_agent() -> Option<String> {
-    let listed = Command::new("ssh-add").arg("-L").stdin(Stdio::null()).output().ok()?;
-    first_usable(&String::from_utf8_lossy(&listed.stdout))
+    let listing = Command::new("ssh-add").arg("-L").stdin(Stdio::null()).output().ok()?;
+    first_usable(&String::from_utf8_lossy(&listing.stdout))
 }
 
-fn first_usable(listed: &str) -> Option<String> {
+fn first_usable(listing: &str) -> Option<String> {
     let is_usable = |line: &&str| line.split(' ').next().is_some_and(|kind| KINDS.contains(&kind));
-    listed.lines().find(is_usable).map(|line| format!("{line}\n"))
+    listing.lines().find(is_usable).map(|line| format!("{line}\n"))
 }
 
 /// Returns the first default key file that exists in `~/.ssh`.
 pub(super) fn first_in_home() -> Result<PathBuf, SignError> {
-    let folder = context::in_home(".ssh").ok_or(SignError::NoKey)?;
-    FILES.iter().map(|file| folder.join(file)).find(|file| file.exists()).ok_or(SignError::NoKey)
+    let dir = context::in_home(".ssh").ok_or(SignError::NoKey)?;
+    FILES.iter().map(|file| dir.join(file)).find(|file| file.exists()).ok_or(SignError::NoKey)
 }
 
 /// Returns an armored signature of `message`. `ssh-keygen` handles any passphrase or touch prompt.
 pub(super) fn sign(key: &Path, message: &[u8]) -> Result<String, SignError> {
-    let failed = |error: io::Error| SignError::Program(os_error(&error));
+    let program_error = |error: io::Error| SignError::Program(os_error(&error));
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", SSH_NAMESPACE, "-f"]).arg(key);
     // Make `ssh-keygen` prompt on the terminal. Because its input is a pipe, it would otherwise use
@@ -76,10 +76,10 @@ pub(super) fn sign(key: &Path, message: &[u8]) -> Result<String, SignError> {
     if io::stderr().is_terminal() && std::env::var_os(ASKPASS).is_none() {
         command.env(ASKPASS, "never");
     }
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(program_error)?;
     // Ignore write errors. If the child exited early, its exit code reports the failure.
     child.stdin.take().expect("standard input is a pipe").write_all(message).ok();
-    let output = child.wait_with_output().map_err(failed)?;
+    let output = child.wait_with_output().map_err(program_error)?;
     let signature = String::from_utf8(output.stdout).ok().filter(|_| output.status.success());
     signature.ok_or_else(|| SignError::Failed(key.to_owned()))
 }
@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn unsupported_agent_keys_are_skipped() {
-        let listed = "ssh-ed25519-cert-v01@openssh.com A a\necdsa-sha2-nistp521 B b\nssh-rsa C c\n";
-        assert_eq!(first_usable(listed).as_deref(), Some("ssh-rsa C c\n"));
+        let listing = "ssh-ed25519-cert-v01@openssh.com A a\necdsa-sha2-nistp521 B b\nssh-rsa C c\n";
+        assert_eq!(first_usable(listing).as_deref(), Some("ssh-rsa C c\n"));
         assert_eq!(first_usable("The agent has no identities.\n"), None);
     }
 }

@@ -42,23 +42,23 @@ pub(super) async fn send(
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
         tls.connect(name, TcpStream::connect((url.host(), url.port())).await?).await
     };
-    let answer = Box::pin(http::send(connecting, request)).await;
-    let answer = answer.map_err(|error| WebError::at(url, error))?;
-    if answer.status.is_success() {
-        return Ok(answer);
+    let response = Box::pin(http::send(connecting, request)).await;
+    let response = response.map_err(|error| WebError::at(url, error))?;
+    if response.status.is_success() {
+        return Ok(response);
     }
-    let details = ["error", "error_description"].map(|name| field(url, &answer, name));
+    let details = ["error", "error_description"].map(|name| field(url, &response, name));
     let details: Vec<_> = details.iter().flatten().map(|text| quoted(text)).collect();
     Err(WebError::at(
         url,
-        format!("the server returned {} {}", answer.status, details.join(" ")).trim_end(),
+        format!("the server returned {} {}", response.status, details.join(" ")).trim_end(),
     ))
 }
 
 /// Returns a string field from a JSON response.
-pub(super) fn field(url: &HttpsUrl, answer: &HttpResponse, name: &str) -> Result<String, WebError> {
-    let mut all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
-    match all.get_mut(name).map(Value::take) {
+pub(super) fn field(url: &HttpsUrl, response: &HttpResponse, name: &str) -> Result<String, WebError> {
+    let mut body: Value = serde_json::from_str(response.text()).unwrap_or_default();
+    match body.get_mut(name).map(Value::take) {
         Some(Value::String(text)) => Ok(text),
         _ => Err(WebError::at(url, format_args!("the response has no '{name}'"))),
     }

@@ -12,9 +12,9 @@ const NANO_CPUS: u64 = 1_000_000_000;
 
 /// Renders a node with one line per known field.
 pub(super) fn text(node: &Node, now_ns: i64) -> String {
-    let known = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
-    let cpus = known(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
-    let memory = known(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
+    let if_nonzero = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
+    let cpus = if_nonzero(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
+    let memory = if_nonzero(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
     let manager = manager_status(node);
     let [raft, leader] = match manager.as_str() {
         "" => ["", ""],
@@ -64,27 +64,27 @@ fn runs(node: &Node) -> &'static str {
     }
 }
 
-/// Formats a certificate's expiry. `end` is in Unix seconds, or 0 if unknown.
-fn certificate(end: u64, now_ns: i64) -> String {
-    let end_ns = i64::try_from(end).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC);
-    match end_ns {
+/// Formats a certificate's expiry. `expiry` is in Unix seconds, or 0 if unknown.
+fn certificate(expiry: u64, now_ns: i64) -> String {
+    let expiry_ns = i64::try_from(expiry).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC);
+    match expiry_ns {
         0 => String::new(),
-        end_ns if end_ns <= now_ns => {
-            format!("expired {}", human::age(now_ns, end_ns).to_lowercase())
+        expiry_ns if expiry_ns <= now_ns => {
+            format!("expired {}", human::age(now_ns, expiry_ns).to_lowercase())
         }
-        end_ns => format!("expires in {}", human::duration(end_ns - now_ns).to_lowercase()),
+        expiry_ns => format!("expires in {}", human::duration(expiry_ns - now_ns).to_lowercase()),
     }
 }
 
 /// Renders a section, omitting empty fields. If all fields are empty, the heading is omitted too.
-fn lines(heading: &str, all: &[(&str, &str)]) -> String {
+fn lines(heading: &str, fields: &[(&str, &str)]) -> String {
     let margin = if heading.is_empty() { "" } else { " " };
-    let known = all.iter().filter(|(_, found)| !found.is_empty());
-    let known = known.map(|(what, found)| {
-        let what = format!("{margin}{what}:");
-        format!("{what:<20}{}\n", out::printable(found))
+    let rows = fields.iter().filter(|(_, value)| !value.is_empty());
+    let rows = rows.map(|(label, value)| {
+        let label = format!("{margin}{label}:");
+        format!("{label:<20}{}\n", out::printable(value))
     });
-    below(heading, &known.collect::<String>())
+    below(heading, &rows.collect::<String>())
 }
 
 fn labels(heading: &str, labels: &Labels) -> String {
@@ -145,7 +145,7 @@ mod tests {
             runs_images: true,
             ..node()
         };
-        let shown = text(&manager, 86_400 * 91 * SEC);
+        let output = text(&manager, 86_400 * 91 * SEC);
         for expected in [
             " Message:           the Docker Engine has not responded since 1970-01-01T00:00:01Z\n",
             " Certificate:       expired 24 hours ago\n",
@@ -154,7 +154,7 @@ mod tests {
             "Resources:\n CPUs:              2\n Memory:            3072 MiB\n",
             "Runs:               commands and images\nEngine Labels:\n - rack=a 1\n",
         ] {
-            assert!(shown.contains(expected), "{expected}{shown}");
+            assert!(output.contains(expected), "{expected}{output}");
         }
     }
 }

@@ -46,16 +46,16 @@ enum PrefixError {
 /// Reads the matching secrets, and returns one variable for each raw value and each field.
 pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Variable>, Failure> {
     let mut variables = Vec::new();
-    for read in read_matching(client, names).await? {
-        let rest = read.name.as_str().get(names.prefix().len()..).unwrap_or_default();
-        if !read.is_object {
-            let source = read.name.to_string();
-            let text = if rest.is_empty() { read.name.last_segment() } else { rest };
-            variables.push(Variable { name: name_of(text, &source)?, source, value: read.value });
+    for secret in read_matching(client, names).await? {
+        let rest = secret.name.as_str().get(names.prefix().len()..).unwrap_or_default();
+        if !secret.is_object {
+            let source = secret.name.to_string();
+            let text = if rest.is_empty() { secret.name.last_segment() } else { rest };
+            variables.push(Variable { name: name_of(text, &source)?, source, value: secret.value });
             continue;
         }
-        for (field, value) in fields::split(read.value.expose())? {
-            let source = format!("{} (field {})", read.name, field.escape_debug());
+        for (field, value) in fields::split(secret.value.expose())? {
+            let source = format!("{} (field {})", secret.name, field.escape_debug());
             let text = if rest.is_empty() { field } else { format!("{rest}_{field}") };
             variables.push(Variable {
                 name: name_of(&text, &source)?,
@@ -69,19 +69,19 @@ pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Vari
 
 async fn read_matching(client: &Client, names: &Names) -> Result<Vec<ReadSecret>, Failure> {
     let filter = ("name".to_owned(), names.prefix().to_owned());
-    let mut listed = client.list_secrets(Class::Secret, vec![filter]).await?;
-    listed.retain(|one| names.covers(&one.spec().name));
-    let wanted = current_versions(&listed);
-    match wanted.len() {
+    let mut secrets = client.list_secrets(Class::Secret, vec![filter]).await?;
+    secrets.retain(|secret| names.covers(&secret.spec().name));
+    let references = current_versions(&secrets);
+    match references.len() {
         0 => Err(PrefixError::Nothing(names.clone()).into()),
-        1..=READ_VALUES_MAX => Ok(client.read_all(&wanted).await?),
+        1..=READ_VALUES_MAX => Ok(client.read_all(&references).await?),
         _ => Err(PrefixError::TooMany(names.clone()).into()),
     }
 }
 
 /// Converts `text` to uppercase and replaces its punctuation with `_`.
 fn name_of(text: &str, source: &str) -> Result<VariableName, PrefixError> {
-    let text = text.to_ascii_uppercase().replace(|one: char| !one.is_alphanumeric(), "_");
+    let text = text.to_ascii_uppercase().replace(|c: char| !c.is_alphanumeric(), "_");
     let name = VariableName::parse(&text).map_err(|_| PrefixError::Invalid(source.to_owned()))?;
     let is_protected = PROTECTED.split(' ').any(|pattern| {
         pattern == text

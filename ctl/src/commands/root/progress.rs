@@ -71,8 +71,8 @@ pub(super) async fn watch(
             None => step.label(),
         };
         progress.show(&label)?;
-        let done = (step.number - 1) * rotation.nodes + step.nodes_done;
-        progress.advance(done, STEPS * rotation.nodes);
+        let completed = (step.number - 1) * rotation.nodes + step.nodes_done;
+        progress.advance(completed, STEPS * rotation.nodes);
         warn(warnings(&rotation).into_iter().filter(|text| printed.insert(text.clone())))?;
         status = match timeout_at(changed_at + STALL_TIMEOUT, changes.changed()).await {
             Ok(changed) => changed?,
@@ -154,10 +154,10 @@ fn counters(certified: u64, trusting: u64, nodes: u64) -> String {
 
 /// Names the first node that the rotation is waiting for, briefly enough for the progress display.
 fn pending_nodes(rotation: &RootRotation) -> Option<String> {
-    let (first, others) = rotation.missing.split_first()?;
-    let name = if first.hostname.is_empty() { &first.id } else { &first.hostname };
-    let more = if others.is_empty() { String::new() } else { format!(" +{}", others.len()) };
-    Some(format!("waiting for {name}{more}"))
+    let (warning, others) = rotation.missing.split_first()?;
+    let name = if warning.hostname.is_empty() { &warning.id } else { &warning.hostname };
+    let suffix = if others.is_empty() { String::new() } else { format!(" +{}", others.len()) };
+    Some(format!("waiting for {name}{suffix}"))
 }
 
 fn waiting_for(rotation: &RootRotation) -> Option<String> {
@@ -183,8 +183,8 @@ fn warnings(rotation: &RootRotation) -> Vec<String> {
     };
     let skipped = |node| format!("skipping unreachable node {}; {consequence}", node_name(node));
     let is_unlinked = rotation.lacks_cross_signature && !rotation.is_compromised;
-    let first = is_unlinked.then(|| NOT_CROSS_SIGNED.to_owned());
-    first.into_iter().chain(rotation.stale.iter().map(skipped)).collect()
+    let warning = is_unlinked.then(|| NOT_CROSS_SIGNED.to_owned());
+    warning.into_iter().chain(rotation.stale.iter().map(skipped)).collect()
 }
 
 #[cfg(test)]

@@ -34,15 +34,15 @@ pub(super) async fn create_service(
 /// Prepends the shortest prefix under which the caller can create and remove services. Returns
 /// `None` if no prefix is needed or none would work.
 fn prefixed(name: &ServiceName, bindings: &[Binding]) -> Option<ServiceName> {
-    let runs =
+    let can_run =
         |role: Role| role.has(Verb::Write, Kind::Service) && role.has(Verb::Remove, Kind::Service);
-    let usable = bindings.iter().filter(|binding| Role::parse(&binding.role).is_ok_and(runs));
+    let usable = bindings.iter().filter(|binding| Role::parse(&binding.role).is_ok_and(can_run));
     let patterns = usable.filter_map(|binding| Names::parse(&binding.names).ok());
-    let named = patterns.filter_map(|names| {
+    let candidates = patterns.filter_map(|names| {
         let prefix = names.as_str().strip_suffix('*')?;
         ServiceName::parse(&format!("{prefix}{name}")).ok()
     });
-    named.min_by_key(|one| one.as_str().len()).filter(|one| one != name)
+    candidates.min_by_key(|candidate| candidate.as_str().len()).filter(|candidate| candidate != name)
 }
 
 #[cfg(test)]
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn generated_name_gets_an_allowed_prefix() {
-        for (held, expected) in [
+        for (roles, expected) in [
             (&[("developer", "shop-*")][..], Some("shop-run-1")),
             (&[("reader", "a-*"), ("operator", "*"), ("deployer", "shop_*")], Some("shop_run-1")),
             (&[("developer", "shop-*"), ("admin", "*")], None),
@@ -63,9 +63,9 @@ mod tests {
                 names: (*names).to_owned(),
                 ..Binding::default()
             };
-            let bindings: Vec<_> = held.iter().map(binding).collect();
+            let bindings: Vec<_> = roles.iter().map(binding).collect();
             let name = prefixed(&ServiceName::parse("run-1").unwrap(), &bindings);
-            assert_eq!(name.as_ref().map(ServiceName::as_str), expected, "{held:?}");
+            assert_eq!(name.as_ref().map(ServiceName::as_str), expected, "{roles:?}");
         }
     }
 }

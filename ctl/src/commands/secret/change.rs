@@ -38,27 +38,27 @@ pub(super) async fn activate(
     wait_ns: Option<u64>,
 ) -> Result<(), Failure> {
     let parsed: Vec<_> =
-        targets.iter().map(|typed| parse_target(typed)).collect::<Result<_, _>>()?;
+        targets.iter().map(|target| parse_target(target)).collect::<Result<_, _>>()?;
     let client = Client::connect(host).await?;
     client
         .activate_versions(class, parsed.clone(), canary.map_or(0, NonZeroU8::get).into())
         .await?;
     print(targets)?;
     let Some(timeout) = canary.and(wait_ns).map(Duration::from_nanos) else { return Ok(()) };
-    let mut tried = Vec::new();
+    let mut canaries = Vec::new();
     for (name, _) in &parsed {
-        let found = client.inspect_secret(class, name).await?;
-        tried.extend(found.canary.map(|canary| (name.as_str(), canary.version)));
+        let secret = client.inspect_secret(class, name).await?;
+        canaries.extend(secret.canary.map(|canary| (name.as_str(), canary.version)));
     }
     let goal = Goal { canary: true, holders: false };
-    Ok(Box::pin(wait::until(&client, class, &tried, goal, timeout)).await?)
+    Ok(Box::pin(wait::until(&client, class, &canaries, goal, timeout)).await?)
 }
 
 /// Parses `NAME` or `NAME@VERSION`.
-fn parse_target(typed: &str) -> Result<(String, String), SecretError> {
-    match grant::split_version(typed) {
-        None => Ok((typed.to_owned(), String::new())),
-        Some((_, "")) => Err(SecretError::VersionMissing(typed.to_owned())),
+fn parse_target(text: &str) -> Result<(String, String), SecretError> {
+    match grant::split_version(text) {
+        None => Ok((text.to_owned(), String::new())),
+        Some((_, "")) => Err(SecretError::VersionMissing(text.to_owned())),
         Some((name, version)) => Ok((name.to_owned(), version.to_owned())),
     }
 }
@@ -97,9 +97,9 @@ pub(super) async fn destroy(
     class: Class,
     reference: &str,
     version: NonZeroU32,
-    sure: DestroyOptions,
+    options: DestroyOptions,
 ) -> Result<(), Failure> {
-    if !sure.yes {
+    if !options.yes {
         confirm::ask(
             host,
             &format!(
@@ -107,7 +107,7 @@ pub(super) async fn destroy(
             ),
         )?;
     }
-    Client::connect(host).await?.destroy_version(class, reference, version, sure.force).await?;
+    Client::connect(host).await?.destroy_version(class, reference, version, options.force).await?;
     Ok(out::line(reference)?)
 }
 
@@ -122,9 +122,9 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
         None
     } else {
         // Sending the version index makes the update fail if there is a concurrent change.
-        let found = client.inspect_secret(class, &reference).await?;
-        let labels = changed(class, found.spec().labels.clone(), labels_add, &labels_rm)?;
-        Some((labels, found.version_index))
+        let secret = client.inspect_secret(class, &reference).await?;
+        let labels = changed(class, secret.spec().labels.clone(), labels_add, &labels_rm)?;
+        Some((labels, secret.version_index))
     };
     let expiry = expiry::change(args.expiry);
     if labels.is_some() || version_limit.is_some() || expiry.is_some() {
@@ -156,8 +156,8 @@ fn changed(
     Ok(labels)
 }
 
-fn print(done: &[String]) -> Result<(), Failure> {
-    done.iter().try_for_each(|one| Ok(out::line(one)?))
+fn print(references: &[String]) -> Result<(), Failure> {
+    references.iter().try_for_each(|reference| Ok(out::line(reference)?))
 }
 
 #[cfg(test)]
@@ -167,14 +167,14 @@ mod tests {
     #[test]
     fn parses_version_after_at_sign() {
         let target = |name: &str, version: &str| Ok((name.to_owned(), version.to_owned()));
-        for (typed, expected) in [
+        for (text, expected) in [
             ("a", target("a", "")),
             ("a@3", target("a", "3")),
             ("a@blue", target("a", "blue")),
             ("a@3@4", target("a", "3@4")),
             ("a@", Err(SecretError::VersionMissing("a@".to_owned()))),
         ] {
-            assert_eq!(parse_target(typed), expected, "{typed}");
+            assert_eq!(parse_target(text), expected, "{text}");
         }
     }
 

@@ -18,15 +18,15 @@ pub(crate) fn ask(host: &Host, question: &str) -> Result<(), SecretError> {
 /// Asks a yes-or-no question. For a remote cluster, the prompt includes the context's name, in case
 /// the user has forgotten which context is active.
 pub(crate) fn is_confirmed(host: &Host, question: &str) -> bool {
-    let place = host.context().map(|_| format!("In {host}: ")).unwrap_or_default();
-    out::prompt(&format!("{place}{question} [y/N] "));
+    let prefix = host.context().map(|_| format!("In {host}: ")).unwrap_or_default();
+    out::prompt(&format!("{prefix}{question} [y/N] "));
     is_yes(io::stdin().lock())
 }
 
-fn is_yes(answer: impl BufRead) -> bool {
+fn is_yes(input: impl BufRead) -> bool {
     let mut line = String::new();
-    let read = answer.take(ANSWER_BYTES_MAX).read_line(&mut line);
-    read.is_ok() && ["y", "yes"].contains(&line.trim().to_lowercase().as_str())
+    let result = input.take(ANSWER_BYTES_MAX).read_line(&mut line);
+    result.is_ok() && ["y", "yes"].contains(&line.trim().to_lowercase().as_str())
 }
 
 #[cfg(test)]
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn only_y_or_yes_confirms() {
-        for (answer, expected) in [
+        for (input, expected) in [
             ("y\n", true),
             ("Y\n", true),
             (" yes \n", true),
@@ -46,7 +46,7 @@ mod tests {
             ("yess\n", false),
             ("\ny\n", false),
         ] {
-            assert_eq!(is_yes(answer.as_bytes()), expected, "{answer:?}");
+            assert_eq!(is_yes(input.as_bytes()), expected, "{input:?}");
         }
         assert!(!is_yes([b'y', 0xff, b'\n'].as_slice()));
     }

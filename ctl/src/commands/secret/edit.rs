@@ -53,29 +53,29 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
         Class::Secret => return secret::edit(host, reference).await,
         Class::Config => {}
     }
-    let mut found = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    let is_object = found.versions.iter().any(|one| one.number == found.current && one.is_object);
+    let mut config = Client::connect(host).await?.inspect_secret(class, reference).await?;
+    let is_object = config.versions.iter().any(|version| version.number == config.current && version.is_object);
     if is_object {
-        found.data = [fields::pretty(&found.data)?.expose(), b"\n"].concat();
+        config.data = [fields::pretty(&config.data)?.expose(), b"\n"].concat();
     }
     // Validate the name to prevent path traversal, since it becomes a file name.
-    let name = SecretName::parse(&found.spec().name)?;
-    let memory = PathBuf::from(MEMORY);
-    let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
-    let mut draft = Draft::create(&parent, name.last_segment(), &found.data)?;
+    let name = SecretName::parse(&config.spec().name)?;
+    let memory_dir = PathBuf::from(MEMORY);
+    let parent = if memory_dir.is_dir() { memory_dir } else { std::env::temp_dir() };
+    let mut draft = Draft::create(&parent, name.last_segment(), &config.data)?;
     // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
     // the temporary file behind.
     Signals::listen().map_err(Failure::startup)?;
     let edited = run_editor(&draft, class);
     let text = draft.read()?;
-    if text == found.data {
+    if text == config.data {
         edited?;
         return Ok(out::text(rotate::line(name.as_str(), 0))?);
     }
     let stored = async {
         edited?;
         let value = Plaintext::of_bytes(class, "the editor", Zeroizing::new(text))?;
-        store(host, class, name.as_str(), NonZeroU64::new(found.version_index), value, is_object)
+        store(host, class, name.as_str(), NonZeroU64::new(config.version_index), value, is_object)
             .await
     };
     let number =
@@ -121,8 +121,8 @@ fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
 
 /// Returns the user's editor. An empty variable counts as unset.
 fn editor(variable: impl Fn(&str) -> Option<String>) -> String {
-    let mut chosen = ["VISUAL", "EDITOR"].into_iter().filter_map(variable);
-    chosen.find(|line| !line.trim().is_empty()).unwrap_or_else(|| "vi".to_owned())
+    let mut candidates = ["VISUAL", "EDITOR"].into_iter().filter_map(variable);
+    candidates.find(|line| !line.trim().is_empty()).unwrap_or_else(|| "vi".to_owned())
 }
 
 /// A private temporary file for the editor. Unless `keep` is called, its directory is removed on
@@ -135,8 +135,8 @@ struct Draft {
 
 impl Draft {
     fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, EditError> {
-        let folder = parent.join(format!("coffer-edit-{}", random::hex::<8>()));
-        let draft = Self { file: folder.join(name), folder, is_kept: false };
+        let dir = parent.join(format!("coffer-edit-{}", random::hex::<8>()));
+        let draft = Self { file: dir.join(name), folder: dir, is_kept: false };
         match draft.write(text) {
             Ok(()) => Ok(draft),
             Err(error) => {
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn editor_comes_from_environment_or_defaults_to_vi() {
-        for (visual, chosen, expected) in [
+        for (visual, editor_var, expected) in [
             (None, None, "vi"),
             (None, Some("nano"), "nano"),
             (Some("code --wait"), Some("nano"), "code --wait"),
@@ -194,9 +194,9 @@ mod tests {
         ] {
             let variable = |name: &str| match name {
                 "VISUAL" => visual.map(str::to_owned),
-                _ => chosen.map(str::to_owned),
+                _ => editor_var.map(str::to_owned),
             };
-            assert_eq!(editor(variable), expected, "{visual:?}, {chosen:?}");
+            assert_eq!(editor(variable), expected, "{visual:?}, {editor_var:?}");
         }
     }
 }

@@ -26,14 +26,14 @@ pub(super) fn date_ns(time: ExpiryTime) -> u64 {
 pub(super) fn table_cell(expiry: Option<v1::Expiry>, now: i64) -> String {
     match expiry.unwrap_or_default().expires_at {
         0 => String::new(),
-        at if at <= now => format!("expired {}", human::age(now, at).to_lowercase()),
-        at => format!("in {}", human::duration(at.saturating_sub(now)).to_lowercase()),
+        expires_at if expires_at <= now => format!("expired {}", human::age(now, expires_at).to_lowercase()),
+        expires_at => format!("in {}", human::duration(expires_at.saturating_sub(now)).to_lowercase()),
     }
 }
 
 pub(super) fn add_json(object: &mut Value, expiry: Option<v1::Expiry>) {
     let Some(expiry) = expiry else { return };
-    let time = |at| (at > 0).then(|| human::to_the_second(at));
+    let time = |timestamp| (timestamp > 0).then(|| human::to_the_second(timestamp));
     object["Expiry"] = json!({
         "ExpiresAt": time(expiry.expires_at),
         "WarnAt": time(expiry.warn_at),
@@ -45,7 +45,7 @@ pub(super) fn add_json(object: &mut Value, expiry: Option<v1::Expiry>) {
 
 pub(super) fn pretty_lines(expiry: Option<v1::Expiry>) -> String {
     let expiry = expiry.unwrap_or_default();
-    let time = |at| (at > 0).then(|| human::pretty_time(at));
+    let time = |timestamp| (timestamp > 0).then(|| human::pretty_time(timestamp));
     let lines = [
         ("Expires at:", time(expiry.expires_at)),
         ("Warning from:", time(expiry.warn_at)),

@@ -12,9 +12,9 @@ const LAGGING_SHOWN: usize = 20;
 
 /// Formats the holders of one version, such as `api (1), web (2)`.
 pub(super) fn of_version(holders: &[Holder], number: u32) -> String {
-    let named = sorted(holders, number);
-    let named = named.iter().map(|holder| format!("{} ({})", holder.service, counts(holder)));
-    named.collect::<Vec<_>>().join(", ")
+    let holders = sorted(holders, number);
+    let names = holders.iter().map(|holder| format!("{} ({})", holder.service, counts(holder)));
+    names.collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a holder's counts as `3` if there are only tasks, and otherwise as `2 nodes, 1 unit`.
@@ -22,8 +22,8 @@ fn counts(holder: &Holder) -> String {
     if !holder.is_volume && total(holder) == holder.tasks {
         return holder.tasks.to_string();
     }
-    let own = if holder.is_volume { "node" } else { "task" };
-    let kinds = [(holder.tasks, own), (holder.containers, "container"), (holder.units, "unit")];
+    let task_noun = if holder.is_volume { "node" } else { "task" };
+    let kinds = [(holder.tasks, task_noun), (holder.containers, "container"), (holder.units, "unit")];
     let kinds = kinds.into_iter().filter(|(count, _)| *count > 0);
     let words =
         kinds.map(|(count, kind)| format!("{count} {kind}{}", if count == 1 { "" } else { "s" }));
@@ -41,8 +41,8 @@ pub(super) fn total(holder: &Holder) -> u64 {
 pub(super) fn lagging_text(
     LaggingHolder { version, holder, reason, .. }: &LaggingHolder,
 ) -> String {
-    let holds = if *version == 0 { String::new() } else { format!(" holds v{version}") };
-    out::printable(&format!("{holder}{holds}: {reason}"))
+    let suffix = if *version == 0 { String::new() } else { format!(" holds v{version}") };
+    out::printable(&format!("{holder}{suffix}: {reason}"))
 }
 
 /// Describes the canary rollout that is in progress, or else the most recent one.
@@ -53,9 +53,9 @@ pub(super) fn canary_text(Canary { version, state, reason, .. }: &Canary) -> Str
 
 /// Returns one line for each of the first few lagging holders, followed by a count of the rest.
 pub(super) fn lagging_lines(lagging: &[LaggingHolder]) -> Vec<String> {
-    let more = lagging.len().saturating_sub(LAGGING_SHOWN);
+    let omitted = lagging.len().saturating_sub(LAGGING_SHOWN);
     let lines = lagging.iter().take(LAGGING_SHOWN).map(lagging_text);
-    lines.chain((more > 0).then(|| format!("and {more} more"))).collect()
+    lines.chain((omitted > 0).then(|| format!("and {omitted} more"))).collect()
 }
 
 /// Formats the holders of all versions, such as `3: api (1), web (2); 2: web (1)`.
@@ -63,17 +63,17 @@ pub(super) fn table_cell(holders: &[Holder]) -> String {
     let mut numbers: Vec<_> = holders.iter().map(|holder| Reverse(holder.version)).collect();
     numbers.sort_unstable();
     numbers.dedup();
-    let each = numbers.iter().map(|Reverse(number)| {
-        let named = of_version(holders, *number);
-        format!("{number}: {named}")
+    let parts = numbers.iter().map(|Reverse(number)| {
+        let names = of_version(holders, *number);
+        format!("{number}: {names}")
     });
-    each.collect::<Vec<_>>().join("; ")
+    parts.collect::<Vec<_>>().join("; ")
 }
 
 /// Returns an object's versions as JSON for `inspect`, oldest first.
-pub(super) fn json_versions(found: &v1::Value) -> Vec<Value> {
+pub(super) fn json_versions(secret: &v1::Value) -> Vec<Value> {
     let version = |version: &Version| {
-        let holders = sorted(&found.holders, version.number);
+        let holders = sorted(&secret.holders, version.number);
         let holders = holders.iter().map(|holder| {
             let mut fields = json!({"Service": holder.service, "Tasks": holder.tasks});
             if total(holder) > holder.tasks {
@@ -82,68 +82,68 @@ pub(super) fn json_versions(found: &v1::Value) -> Vec<Value> {
             }
             fields
         });
-        let mut shown = json!({
+        let mut object = json!({
             "Number": version.number,
             "Labels": version.labels,
             "HeldBy": holders.collect::<Vec<_>>(),
         });
         if version.is_object {
-            shown["IsObject"] = true.into();
+            object["IsObject"] = true.into();
         }
-        shown
+        object
     };
-    found.versions.iter().map(version).collect()
+    secret.versions.iter().map(version).collect()
 }
 
 /// Formats an object's versions and rollout status for `inspect --pretty`.
-pub(super) fn pretty_versions(found: &v1::Value) -> String {
+pub(super) fn pretty_versions(secret: &v1::Value) -> String {
     let line = |version: &Version| {
         let labels = match version.labels.join(", ") {
-            none if none.is_empty() => none,
+            empty if empty.is_empty() => empty,
             labels => format!(" ({labels})"),
         };
-        let held = match of_version(&found.holders, version.number) {
-            none if none.is_empty() => none,
-            held => format!(", held by {held}"),
+        let held_by = match of_version(&secret.holders, version.number) {
+            empty if empty.is_empty() => empty,
+            held_by => format!(", held by {held_by}"),
         };
         let form = if version.is_object { ", JSON object" } else { "" };
-        format!(" - {}{labels}{form}{held}\n", version.number)
+        format!(" - {}{labels}{form}{held_by}\n", version.number)
     };
-    let lines = found.versions.iter().map(line).collect::<String>();
+    let lines = secret.versions.iter().map(line).collect::<String>();
     let section = |heading: &str, lines: Vec<String>| match lines.join("\n - ") {
-        none if none.is_empty() => none,
+        empty if empty.is_empty() => empty,
         lines => format!("{heading}:\n - {lines}\n"),
     };
     [
         if lines.is_empty() { lines } else { format!("Versions:\n{lines}") },
-        section("Canary", found.canary.iter().map(canary_text).collect()),
-        section("Lagging", lagging_lines(&found.lagging)),
-        section("Blind spots", found.blind_spots.iter().map(|one| out::printable(one)).collect()),
+        section("Canary", secret.canary.iter().map(canary_text).collect()),
+        section("Lagging", lagging_lines(&secret.lagging)),
+        section("Blind spots", secret.blind_spots.iter().map(|text| out::printable(text)).collect()),
     ]
     .concat()
 }
 
 /// Adds rollout details to an object's JSON: the canary, the lagging holders, and any "blind spots"
 /// (reasons why the list of holders may be incomplete).
-pub(super) fn add_rollout(object: &mut Value, found: &v1::Value) {
-    if let Some(Canary { version, state, reason, ended_at }) = &found.canary {
+pub(super) fn add_rollout(object: &mut Value, secret: &v1::Value) {
+    if let Some(Canary { version, state, reason, ended_at }) = &secret.canary {
         let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));
         object["Canary"] =
             json!({"Version": version, "State": state, "Reason": reason, "EndedAt": ended_at});
     }
-    if !found.lagging.is_empty() {
-        let fields = |one: &LaggingHolder| json!({"Version": one.version, "Holder": one.holder, "Reason": one.reason});
-        object["Lagging"] = found.lagging.iter().map(fields).collect();
+    if !secret.lagging.is_empty() {
+        let fields = |lagging: &LaggingHolder| json!({"Version": lagging.version, "Holder": lagging.holder, "Reason": lagging.reason});
+        object["Lagging"] = secret.lagging.iter().map(fields).collect();
     }
-    if !found.blind_spots.is_empty() {
-        object["BlindSpots"] = json!(found.blind_spots);
+    if !secret.blind_spots.is_empty() {
+        object["BlindSpots"] = json!(secret.blind_spots);
     }
 }
 
 fn sorted(holders: &[Holder], number: u32) -> Vec<&Holder> {
-    let mut of: Vec<_> = holders.iter().filter(|holder| holder.version == number).collect();
-    of.sort_by(|a, b| a.service.cmp(&b.service));
-    of
+    let mut matching: Vec<_> = holders.iter().filter(|holder| holder.version == number).collect();
+    matching.sort_by(|a, b| a.service.cmp(&b.service));
+    matching
 }
 
 #[cfg(test)]

@@ -25,55 +25,55 @@ pub(super) async fn inspect(
     if pretty && format.is_some() {
         return Err(SecretError::PrettyAndFormat.into());
     }
-    let shape = InspectFormat::parse(format)?;
+    let format = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
-    let (found, errors) =
+    let (secrets, errors) =
         for_each::find(references, async |reference| client.inspect_secret(class, reference).await)
             .await;
     out::text(if pretty {
-        found.iter().map(|found| pretty_text(class, found)).collect::<Vec<_>>().join("\n")
+        secrets.iter().map(|secret| pretty_text(class, secret)).collect::<Vec<_>>().join("\n")
     } else {
-        shape.render(found.iter().map(|found| json_object(class, found)).collect())?
+        format.render(secrets.iter().map(|secret| json_object(class, secret)).collect())?
     })?;
     exit::all(errors)
 }
 
-fn json_object(class: Class, found: &v1::Value) -> Value {
-    let mut object = json!(objects::value(found, class == Class::Config));
-    expiry::add_json(&mut object, found.expiry);
-    if found.certificate_expires_at != 0 {
-        object["CertificateExpiresAt"] = human::rfc3339(found.certificate_expires_at).into();
+fn json_object(class: Class, secret: &v1::Value) -> Value {
+    let mut object = json!(objects::value(secret, class == Class::Config));
+    expiry::add_json(&mut object, secret.expiry);
+    if secret.certificate_expires_at != 0 {
+        object["CertificateExpiresAt"] = human::rfc3339(secret.certificate_expires_at).into();
     }
-    object["Versions"] = holders::json_versions(found).into();
-    if let Some(status) = &found.rotation {
+    object["Versions"] = holders::json_versions(secret).into();
+    if let Some(status) = &secret.rotation {
         object["Rotation"] = schedule::json(status);
     }
-    holders::add_rollout(&mut object, found);
+    holders::add_rollout(&mut object, secret);
     object
 }
 
-fn pretty_text(class: Class, found: &v1::Value) -> String {
+fn pretty_text(class: Class, secret: &v1::Value) -> String {
     let label = |(key, value): (&String, &String)| {
         let label = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
         format!(" - {}\n", out::printable(&label))
     };
-    let heading = if found.spec().labels.is_empty() { "" } else { "Labels:\n" };
+    let heading = if secret.spec().labels.is_empty() { "" } else { "Labels:\n" };
     let labels =
-        found.spec().labels.iter().map(label).fold(heading.to_owned(), |all, one| all + &one);
-    let id = &found.id;
-    let name = &found.spec().name;
-    let driver = match found.spec().driver.as_str() {
+        secret.spec().labels.iter().map(label).fold(heading.to_owned(), |text, line| text + &line);
+    let id = &secret.id;
+    let name = &secret.spec().name;
+    let driver = match secret.spec().driver.as_str() {
         "" => String::new(),
         driver => format!("Driver:            {driver}\n"),
     };
-    let versions = holders::pretty_versions(found);
-    let rotation = found.rotation.as_ref().map(schedule::pretty).unwrap_or_default();
-    let created = human::pretty_time(found.created_at);
-    let updated = human::pretty_time(found.updated_at);
-    let expiry = expiry::pretty_lines(found.expiry);
-    let certificate = match found.certificate_expires_at {
+    let versions = holders::pretty_versions(secret);
+    let rotation = secret.rotation.as_ref().map(schedule::pretty).unwrap_or_default();
+    let created = human::pretty_time(secret.created_at);
+    let updated = human::pretty_time(secret.updated_at);
+    let expiry = expiry::pretty_lines(secret.expiry);
+    let certificate = match secret.certificate_expires_at {
         0 => String::new(),
-        at => format!("Certificate:       expires {}\n", human::to_the_second(at)),
+        expires_at => format!("Certificate:       expires {}\n", human::to_the_second(expires_at)),
     };
     match class {
         Class::Secret => format!(
@@ -85,7 +85,7 @@ fn pretty_text(class: Class, found: &v1::Value) -> String {
             "ID:\t\t\t{id}\nName:\t\t\t{name}\n{labels}\
              Created at:            \t{created}\nUpdated at:            \t{updated}\n\
              {certificate}{versions}Data:\n{}\n",
-            String::from_utf8_lossy(&found.data)
+            String::from_utf8_lossy(&secret.data)
         ),
     }
 }
@@ -98,7 +98,7 @@ mod tests {
     use crate::client::Labels;
 
     fn object(labels: &[(&str, &str)]) -> v1::Value {
-        let at = 1_795_206_672_518_797_996;
+        let timestamp = 1_795_206_672_518_797_996;
         let labels: Labels =
             labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let spec = Some(v1::SecretSpec { name: "n".to_owned(), labels, ..Default::default() });
@@ -107,8 +107,8 @@ mod tests {
         v1::Value {
             id,
             version_index: 11,
-            created_at: at,
-            updated_at: at,
+            created_at: timestamp,
+            updated_at: timestamp,
             spec,
             data,
             ..Default::default()
@@ -168,19 +168,19 @@ mod tests {
             tasks: 3,
             ..Holder::default()
         };
-        let found = v1::Value {
+        let secret = v1::Value {
             versions: vec![version(1, &[]), version(2, &["blue", "current"])],
             holders: vec![holder("web"), holder("api")],
             ..object(&[])
         };
-        let json = json_object(Class::Secret, &found)["Versions"].to_string();
+        let json = json_object(Class::Secret, &secret)["Versions"].to_string();
         let held = "[{\"Service\":\"api\",\"Tasks\":3},{\"Service\":\"web\",\"Tasks\":3}]";
         let expected = format!(
             "[{{\"Number\":1,\"Labels\":[],\"HeldBy\":[]}},\
              {{\"Number\":2,\"Labels\":[\"blue\",\"current\"],\"HeldBy\":{held}}}]"
         );
         assert_eq!(json, expected);
-        let pretty = pretty_text(Class::Secret, &found);
+        let pretty = pretty_text(Class::Secret, &secret);
         let lines = "Versions:\n - 1\n - 2 (blue, current), held by api (3), web (3)\n";
         assert!(pretty.ends_with(lines), "{pretty}");
     }

@@ -41,34 +41,34 @@ pub(super) async fn list(
     args: &ListArgs,
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let mut found = Client::connect(host).await?.list_secrets(class, filters).await?;
-    found.sort_by(|a, b| natural_order::compare(&a.spec().name, &b.spec().name));
-    listing(class, found, clock::now_ns()).print(&format)
+    let mut secrets = Client::connect(host).await?.list_secrets(class, filters).await?;
+    secrets.sort_by(|a, b| natural_order::compare(&a.spec().name, &b.spec().name));
+    listing(class, secrets, clock::now_ns()).print(&format)
 }
 
-fn listing(class: Class, found: Vec<v1::Value>, now: i64) -> Listing {
+fn listing(class: Class, secrets: Vec<v1::Value>, now: i64) -> Listing {
     let columns = match class {
         Class::Secret => SECRET_COLUMNS,
         Class::Config => CONFIG_COLUMNS,
     };
-    Listing { columns, rows: found.into_iter().map(|found| row(class, found, now)).collect() }
+    Listing { columns, rows: secrets.into_iter().map(|secret| row(class, secret, now)).collect() }
 }
 
-fn row(class: Class, found: v1::Value, now: i64) -> Row {
-    let spec = found.spec.unwrap_or_default();
+fn row(class: Class, secret: v1::Value, now: i64) -> Row {
+    let spec = secret.spec.unwrap_or_default();
     let driver = (class == Class::Secret).then_some(spec.driver);
-    let times = [found.created_at, found.updated_at];
-    let mut cells = vec![found.id, spec.name];
+    let times = [secret.created_at, secret.updated_at];
+    let mut cells = vec![secret.id, spec.name];
     cells.extend(driver);
-    cells.extend(times.map(|at| human::age(now, at)));
+    cells.extend(times.map(|timestamp| human::age(now, timestamp)));
     if class == Class::Secret {
         cells
-            .extend(found.rotation.map(|status| schedule::cells(&status, now)).unwrap_or_default());
+            .extend(secret.rotation.map(|status| schedule::cells(&status, now)).unwrap_or_default());
     }
     cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {
-        cells.push(expiry::table_cell(found.expiry, now));
-        cells.push(holders::table_cell(&found.holders));
+        cells.push(expiry::table_cell(secret.expiry, now));
+        cells.push(holders::table_cell(&secret.holders));
     }
     Row { cells, labels: spec.labels, mark: "" }
 }
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn rows_show_ages_and_class_specific_columns() {
-        let at = 1_795_206_672_518_797_996;
+        let timestamp = 1_795_206_672_518_797_996;
         for (class, expected) in [
             (
                 Class::Secret,
@@ -95,7 +95,7 @@ mod tests {
             ),
         ] {
             let id = "i".to_owned();
-            let updated_at = at + 13_000_000_000;
+            let updated_at = timestamp + 13_000_000_000;
             let spec = Some(v1::SecretSpec { name: "n".to_owned(), ..Default::default() });
             let holders = vec![Holder {
                 version: 3,
@@ -103,9 +103,9 @@ mod tests {
                 tasks: 2,
                 ..Holder::default()
             }];
-            let found =
-                v1::Value { id, created_at: at, updated_at, spec, holders, ..Default::default() };
-            let table = listing(class, vec![found], at + 16_000_000_000).render(&Format::Table);
+            let secret =
+                v1::Value { id, created_at: timestamp, updated_at, spec, holders, ..Default::default() };
+            let table = listing(class, vec![secret], timestamp + 16_000_000_000).render(&Format::Table);
             assert_eq!(table, Ok(expected.to_owned()), "{class}");
         }
     }

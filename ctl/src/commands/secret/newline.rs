@@ -9,19 +9,19 @@ use crate::plaintext::Plaintext;
 /// like `echo` output.
 pub(super) fn trim_or_warn(
     values: &mut [(String, Plaintext)],
-    is_trimmed: bool,
+    should_trim: bool,
 ) -> Result<(), SecretError> {
-    let is_alone = values.len() == 1;
+    let is_single = values.len() == 1;
     for (name, value) in values {
-        if is_trimmed {
+        if should_trim {
             value.trim_newline();
             if value.size_bytes() == 0 {
                 return Err(SecretError::OnlyNewline(name.clone()));
             }
         } else if value.looks_like_echo() {
-            let whose = if is_alone { String::new() } else { format!(" of {name}") };
+            let suffix = if is_single { String::new() } else { format!(" of {name}") };
             out::error_line(format_args!(
-                "the value{whose} ends with a newline; if that is unintended, use printf or pass --trim-newline"
+                "the value{suffix} ends with a newline; if that is unintended, use printf or pass --trim-newline"
             ));
         }
     }

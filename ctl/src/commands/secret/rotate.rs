@@ -90,8 +90,8 @@ pub(crate) fn line(name: &str, number: u32) -> String {
 
 /// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Only the first form accepts a
 /// path that contains `=`.
-fn parse_sources(class: Class, typed: &[String]) -> Result<Vec<(&str, Option<&str>)>, SecretError> {
-    let sources = match typed {
+fn parse_sources(class: Class, arguments: &[String]) -> Result<Vec<(&str, Option<&str>)>, SecretError> {
+    let sources = match arguments {
         [name] if !name.contains('=') => vec![(name.as_str(), None)],
         [name, file] if !name.contains('=') || grant::is_path(name) && !file.contains('=') => {
             vec![(name.as_str(), Some(file.as_str()))]
@@ -101,7 +101,7 @@ fn parse_sources(class: Class, typed: &[String]) -> Result<Vec<(&str, Option<&st
     };
     match sources.iter().filter(|(_, file)| *file == Some(STDIN)).count() {
         0 | 1 => Ok(sources),
-        times => Err(SecretError::StdinTwice(times)),
+        count => Err(SecretError::StdinTwice(count)),
     }
 }
 
@@ -119,23 +119,23 @@ mod tests {
     #[test]
     fn parses_name_and_file_arguments() {
         let pair = |text: &str| Err(SecretError::RotatePair(text.to_owned()));
-        let form = || Err(SecretError::RotateForm(Class::Secret));
-        for (typed, expected) in [
+        let form_error = || Err(SecretError::RotateForm(Class::Secret));
+        for (arguments, expected) in [
             (&["a"][..], Ok(vec![("a", None)])),
             (&["a", "f"], Ok(vec![("a", Some("f"))])),
             (&["a", "-"], Ok(vec![("a", Some("-"))])),
             (&["a", "b=f"], Ok(vec![("a", Some("b=f"))])),
             (&["a=f"], Ok(vec![("a", Some("f"))])),
             (&["a=f=g", "b=-"], Ok(vec![("a", Some("f=g")), ("b", Some("-"))])),
-            (&["a", "f", "g"], form()),
-            (&["a", "f", "b=g"], form()),
+            (&["a", "f", "g"], form_error()),
+            (&["a", "f", "b=g"], form_error()),
             (&["a=f", "b"], pair("b")),
             (&["a=f", "b="], pair("b=")),
             (&["=f"], pair("=f")),
             (&["a=-", "b=f", "c=-"], Err(SecretError::StdinTwice(2))),
         ] {
-            let typed: Vec<String> = typed.iter().map(|word| (*word).to_owned()).collect();
-            assert_eq!(parse_sources(Class::Secret, &typed), expected, "{typed:?}");
+            let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
+            assert_eq!(parse_sources(Class::Secret, &arguments), expected, "{arguments:?}");
         }
     }
 }

@@ -50,20 +50,20 @@ pub(super) async fn start_if_scheduled(
     args: &RotateArgs,
 ) -> Result<bool, Failure> {
     for name in &args.typed {
-        let found = client.inspect_secret(Class::Secret, name).await?;
-        let Some(before) = &found.rotation else { continue };
+        let secret = client.inspect_secret(Class::Secret, name).await?;
+        let Some(before) = &secret.rotation else { continue };
         if let Some(flag) = conflict(args, before) {
             return Err(RoundError::Conflict(name.clone(), flag).into());
         }
-        client.start_round(&found.id).await?;
+        client.start_round(&secret.id).await?;
         if args.wait {
             let start = Instant::now();
             let timeout = Duration::from_nanos(args.timeout);
             let version = wait_for_round(client, name, before, timeout).await?;
             out::text(rotate::line(name, version))?;
             let goal = Goal { canary: false, holders: true };
-            let left = timeout.saturating_sub(start.elapsed());
-            wait::until(client, Class::Secret, &[(name, 0)], goal, left).await?;
+            let remaining = timeout.saturating_sub(start.elapsed());
+            wait::until(client, Class::Secret, &[(name, 0)], goal, remaining).await?;
         } else {
             out::line(format_args!(
                 "{name}: a round is in progress; follow it with: coffer secret inspect --pretty {}",
@@ -101,7 +101,7 @@ async fn wait_for_round(
 ) -> Result<u32, Failure> {
     let start = Instant::now();
     let mut display = ProgressLine::on_stderr();
-    let mut pause = CHECK_FIRST;
+    let mut delay = CHECK_FIRST;
     loop {
         let text = match client.inspect_secret(Class::Secret, name).await {
             Ok(v1::Value { rotation: Some(status), current, .. })
@@ -125,8 +125,8 @@ async fn wait_for_round(
         if start.elapsed() >= PROGRESS_DELAY {
             display.show(&format!("{name}: {text}")).ok();
         }
-        sleep(pause).await;
-        pause = CHECK_MAX.min(pause * 5 / 4);
+        sleep(delay).await;
+        delay = CHECK_MAX.min(delay * 5 / 4);
     }
 }
 
@@ -136,15 +136,15 @@ fn progress(
     before: &RotationStatus,
     status: &RotationStatus,
 ) -> Result<String, RoundError> {
-    let trouble = out::printable(&status.trouble);
+    let problem = out::printable(&status.trouble);
     // A retry keeps the earlier failure until it succeeds.
     let earlier_failures = if status.step == before.step { before.failures } else { 0 };
     match status.step.as_str() {
         "idle" => Err(RoundError::Canceled(name.to_owned())),
         step if step == "halted" || status.failures > earlier_failures => {
-            Err(RoundError::Failed(name.to_owned(), trouble))
+            Err(RoundError::Failed(name.to_owned(), problem))
         }
-        _ if !trouble.is_empty() && status.failures == 0 => Ok(trouble),
+        _ if !problem.is_empty() && status.failures == 0 => Ok(problem),
         "waiting" => Ok("waiting until nothing uses an older version".to_owned()),
         "canary" => Ok("watching the canary".to_owned()),
         _ if status.job.is_empty() => Ok("delivering the new version as 'standby'".to_owned()),

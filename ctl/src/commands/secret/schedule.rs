@@ -98,19 +98,19 @@ pub(super) fn add_user(values: &mut [(String, Plaintext)], user: &str) -> Result
 pub(super) fn cells(status: &RotationStatus, now: i64) -> [String; 2] {
     let last = match status.last_at {
         0 => "never".to_owned(),
-        at => human::age(now, at),
+        timestamp => human::age(now, timestamp),
     };
     let next = match status.next_at.saturating_sub(now) {
         _ if status.is_paused => "paused".to_owned(),
         _ if status.step != RoundStep::Idle.word() => status.step.clone(),
         ..=0 => "due".to_owned(),
-        left => format!("in {}", human::duration(left).to_lowercase()),
+        remaining => format!("in {}", human::duration(remaining).to_lowercase()),
     };
     [last, next + if status.trouble.is_empty() { "" } else { " (needs attention)" }]
 }
 
 pub(super) fn json(status: &RotationStatus) -> Value {
-    let time = |at| (at != 0).then(|| human::rfc3339(at));
+    let time = |timestamp| (timestamp != 0).then(|| human::rfc3339(timestamp));
     json!({
         "Every": format_duration(status.every_secs),
         "Job": status.job,
@@ -131,7 +131,7 @@ pub(super) fn json(status: &RotationStatus) -> Value {
 }
 
 pub(super) fn pretty(status: &RotationStatus) -> String {
-    let time = |at, none: &str| if at == 0 { none.to_owned() } else { human::to_the_second(at) };
+    let time = |timestamp, fallback: &str| if timestamp == 0 { fallback.to_owned() } else { human::to_the_second(timestamp) };
     let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
     let timeout =
         if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
@@ -152,5 +152,5 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
     ];
     let rows = rows.iter().filter(|(_, text)| !text.is_empty());
     let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));
-    lines.fold("Rotation:\n".to_owned(), |all, line| all + &line)
+    lines.fold("Rotation:\n".to_owned(), |text, line| text + &line)
 }

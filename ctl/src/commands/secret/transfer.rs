@@ -12,10 +12,10 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 
-pub(crate) async fn run(host: &Host, how: Transfer, args: TransferArgs) -> Result<(), Failure> {
+pub(crate) async fn run(host: &Host, transfer: Transfer, args: TransferArgs) -> Result<(), Failure> {
     let TransferArgs { yes, dry_run, source, target } = args;
     let client = Client::connect(host).await?;
-    let plan = client.plan_transfer(how, source, target.clone()).await?;
+    let plan = client.plan_transfer(transfer, source, target.clone()).await?;
     if plan.gains.is_empty() {
         out::progress("No one gains access.")?;
     }
@@ -36,16 +36,16 @@ pub(crate) async fn run(host: &Host, how: Transfer, args: TransferArgs) -> Resul
             return Err(Failure::new("canceled; nothing was changed"));
         }
     }
-    client.transfer_secret(how, plan.id, target.clone()).await?;
+    client.transfer_secret(transfer, plan.id, target.clone()).await?;
     Ok(out::line(target)?)
 }
 
 fn subjects(effect: &TransferEffect) -> String {
     const HINT: &str = "(only admins and auditors can see names)";
     match (effect.subjects.join(", ").as_str(), effect.unnamed) {
-        (named, 0) => named.to_owned(),
+        (names, 0) => names.to_owned(),
         ("", 1) => format!("1 identity or group {HINT}"),
         ("", count) => format!("{count} identities or groups {HINT}"),
-        (named, count) => format!("{named} and {count} more"),
+        (names, count) => format!("{names} and {count} more"),
     }
 }

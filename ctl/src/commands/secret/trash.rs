@@ -33,15 +33,15 @@ pub(super) async fn list(
         return Err(Failure::new("--deleted is only for secrets: removed configs are not kept"));
     }
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let mut found = Client::connect(host).await?.list_deleted(filters).await?;
-    found.sort_by(|a, b| natural_order::compare(&a.name, &b.name));
+    let mut secrets = Client::connect(host).await?.list_deleted(filters).await?;
+    secrets.sort_by(|a, b| natural_order::compare(&a.name, &b.name));
     let now = clock::now_ns();
     let row = |DeletedSecret { id, name, labels, deleted_at, expires_at, .. }| {
         let age = human::age(now, deleted_at);
         let until = human::to_the_second(expires_at);
         Row { cells: vec![id, name, age, until, labels_cell(&labels)], labels, mark: "" }
     };
-    Listing { columns: COLUMNS, rows: found.into_iter().map(row).collect() }.print(&format)
+    Listing { columns: COLUMNS, rows: secrets.into_iter().map(row).collect() }.print(&format)
 }
 
 pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Failure> {
@@ -80,31 +80,31 @@ pub(crate) async fn undelete(
     if let Some(prefix) = prefix {
         return undelete_prefix(&client, &prefix).await;
     }
-    for_each::print_done(references, async |one| {
-        client.undelete_secrets(vec![one.to_owned()]).await
+    for_each::print_done(references, async |reference| {
+        client.undelete_secrets(vec![reference.to_owned()]).await
     })
     .await
 }
 
 /// Restores the most recently deleted secret of each name with this prefix.
 async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
-    let found = client.list_deleted(vec![("name".to_owned(), prefix.to_owned())]).await?;
-    if found.is_empty() {
+    let secrets = client.list_deleted(vec![("name".to_owned(), prefix.to_owned())]).await?;
+    if secrets.is_empty() {
         return Err(Failure::new(format_args!(
             "no deleted secret starts with {prefix}; see: coffer secret ls --deleted"
         )));
     }
-    let by_name = found.chunk_by(|a, b| Folded::of(&a.name) == Folded::of(&b.name));
-    let (taken, free): (Vec<_>, Vec<_>) =
-        by_name.filter_map(<[_]>::last).partition(|one| one.is_name_taken);
-    for batch in free.chunks(TRASH_BATCH_MAX) {
-        client.undelete_secrets(batch.iter().map(|one| one.id.clone()).collect()).await?;
-        batch.iter().try_for_each(|one| out::progress(&one.name))?;
+    let by_name = secrets.chunk_by(|a, b| Folded::of(&a.name) == Folded::of(&b.name));
+    let (conflicting, restorable): (Vec<_>, Vec<_>) =
+        by_name.filter_map(<[_]>::last).partition(|secret| secret.is_name_taken);
+    for batch in restorable.chunks(TRASH_BATCH_MAX) {
+        client.undelete_secrets(batch.iter().map(|secret| secret.id.clone()).collect()).await?;
+        batch.iter().try_for_each(|secret| out::progress(&secret.name))?;
     }
-    if taken.is_empty() {
+    if conflicting.is_empty() {
         return Ok(());
     }
-    let names: Vec<_> = taken.iter().map(|one| one.name.as_str()).collect();
+    let names: Vec<_> = conflicting.iter().map(|secret| secret.name.as_str()).collect();
     Err(Failure::new(format_args!(
         "cannot undelete {}: the name is in use. Rename the existing secret first with 'coffer secret mv'",
         names.join(", ")

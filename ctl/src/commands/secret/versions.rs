@@ -31,15 +31,15 @@ pub(super) async fn list(
     reference: &str,
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    listing(found.versions, &found.holders, clock::now_ns()).print(&format)?;
+    let secret = Client::connect(host).await?.inspect_secret(class, reference).await?;
+    listing(secret.versions, &secret.holders, clock::now_ns()).print(&format)?;
     // Warn in every output format if the list of holders may be incomplete. Users rely on this list
     // to decide when it is safe to disable an old password.
-    for text in &found.blind_spots {
+    for text in &secret.blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }
     if matches!(format, Format::Table) {
-        holders::lagging_lines(&found.lagging)
+        holders::lagging_lines(&secret.lagging)
             .iter()
             .try_for_each(|line| out::line(format_args!("lagging: {line}")))?;
     }
@@ -104,8 +104,8 @@ mod tests {
             (Some("{{.HeldBy}} {{.Tasks}}"), false, "api,web 5\n 0\n"),
         ] {
             let format = Format::parse(format, quiet).unwrap();
-            let shown = listing(versions(), &holders, 12_000_000_000).render(&format);
-            assert_eq!(shown, Ok(expected.to_owned()), "{format:?}");
+            let output = listing(versions(), &holders, 12_000_000_000).render(&format);
+            assert_eq!(output, Ok(expected.to_owned()), "{format:?}");
         }
     }
 }

@@ -64,13 +64,13 @@ pub(super) async fn until(
     for (name, version) in rotated {
         let goal = Goal { canary: goal.canary && *version != 0, ..goal };
         let mut display = ProgressLine::on_stderr();
-        let mut pause = CHECK_FIRST;
+        let mut delay = CHECK_FIRST;
         if !goal.canary && !goal.holders {
             continue;
         }
         loop {
             let progress = match client.inspect_secret(class, name).await {
-                Ok(found) => check_progress(class, &found, *version, goal)?,
+                Ok(secret) => check_progress(class, &secret, *version, goal)?,
                 // Keep waiting while the managers are unavailable, because a rotation survives a
                 // leader change.
                 Err(error @ CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
@@ -91,29 +91,29 @@ pub(super) async fn until(
             if start.elapsed() >= PROGRESS_DELAY {
                 display.show(&format!("{name}: {text}")).ok();
             }
-            sleep(pause).await;
-            pause = CHECK_MAX.min(pause * 5 / 4);
+            sleep(delay).await;
+            delay = CHECK_MAX.min(delay * 5 / 4);
         }
     }
     Ok(())
 }
 
-fn done_text(found: &v1::Value, goal: Goal) -> String {
-    let version = found.current;
-    let others = found.holders.iter().filter(|holder| holder.version != version);
-    let has_standby = found.versions.iter().flat_map(|one| &one.labels).any(|one| one == "standby");
+fn done_text(secret: &v1::Value, goal: Goal) -> String {
+    let version = secret.current;
+    let others = secret.holders.iter().filter(|holder| holder.version != version);
+    let has_standby = secret.versions.iter().flat_map(|version| &version.labels).any(|label| label == "standby");
     let holders = match others.map(holders::total).sum::<u64>() {
         _ if !goal.holders => format!("v{version} is current"),
         0 => format!("every holder has v{version}"),
         others if has_standby => format!(
             "v{version} is rolled out; other versions are held only as standby or pinned ({others})"
         ),
-        fixed => format!(
-            "v{version} is rolled out, except to holders pinned to another version ({fixed})"
+        pinned => format!(
+            "v{version} is rolled out, except to holders pinned to another version ({pinned})"
         ),
     };
     match goal.canary {
-        true if found.holders.is_empty() => {
+        true if secret.holders.is_empty() => {
             format!("the canary tested nothing, because no task uses this value; {holders}")
         }
         true => format!("the canary passed; {holders}"),
@@ -123,20 +123,20 @@ fn done_text(found: &v1::Value, goal: Goal) -> String {
 
 fn check_progress(
     class: Class,
-    found: &v1::Value,
+    secret: &v1::Value,
     version: u32,
     goal: Goal,
 ) -> Result<Progress, WaitError> {
-    let name = found.spec().name.clone();
-    let current = found.current;
+    let name = secret.spec().name.clone();
+    let current = secret.current;
     let version = if version == 0 { current } else { version };
     if current != version {
-        return match found.canary.as_ref().filter(|canary| canary.version == version) {
+        return match secret.canary.as_ref().filter(|canary| canary.version == version) {
             Some(canary) if canary.state == "running" => {
-                let trying = found.holders.iter().filter(|holder| holder.version == version);
-                let trying: u64 = trying.map(holders::total).sum();
+                let canary_holders = secret.holders.iter().filter(|holder| holder.version == version);
+                let count: u64 = canary_holders.map(holders::total).sum();
                 let text = format!(
-                    "watching the canary of v{version} (in use by {trying} so far); Ctrl-C does not stop the canary"
+                    "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not stop the canary"
                 );
                 Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
             }
@@ -146,18 +146,18 @@ fn check_progress(
             Some(_) | None => Err(WaitError::Replaced { name, version, current }),
         };
     }
-    let blind_spots = found.blind_spots.iter().map(|text| out::printable(text));
+    let blind_spots = secret.blind_spots.iter().map(|text| out::printable(text));
     let lagging: Vec<_> =
-        holders::lagging_lines(&found.lagging).into_iter().chain(blind_spots).collect();
+        holders::lagging_lines(&secret.lagging).into_iter().chain(blind_spots).collect();
     let Some(first) = lagging.first().filter(|_| goal.holders) else {
-        return Ok(Progress::Done(done_text(found, goal)));
+        return Ok(Progress::Done(done_text(secret, goal)));
     };
-    let text = match found.lagging.len() {
+    let text = match secret.lagging.len() {
         0 | 1 => format!("waiting: {first}"),
         count => format!("waiting for {count} holders, including {first}"),
     };
     let error = WaitError::Lagging { name, version, lagging };
-    if found.lagging.iter().any(|one| one.has_failed) {
+    if secret.lagging.iter().any(|holder| holder.has_failed) {
         Err(error)
     } else {
         Ok(Progress::Waiting(text, error))

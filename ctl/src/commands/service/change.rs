@@ -60,13 +60,13 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
         placement: Placement::parse(&args.constraints, &args.preferences)?,
         ..ServiceSpec::of(name, task)
     };
-    let says_update = args.settings.secret_update.is_some();
+    let has_update_policy = args.settings.secret_update.is_some();
     args.settings.apply(&mut spec)?;
     let client = Client::connect(host).await?;
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, registry).await?;
     grant_files(&client, task, [args.secrets, args.configs]).await?;
-    if !says_update {
+    if !has_update_policy {
         task.settle_follow(Follow::Restart);
     }
     let id = client.create_service(&spec).await?;
@@ -75,11 +75,11 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
 }
 
 /// Rejects replica settings for a global service, which runs one task per node.
-fn reject_global_replicas(is_global: bool, typed: &SettingArgs) -> Result<(), ServiceError> {
-    if is_global && typed.replicas.is_some() {
+fn reject_global_replicas(is_global: bool, settings: &SettingArgs) -> Result<(), ServiceError> {
+    if is_global && settings.replicas.is_some() {
         return Err(ServiceError::GlobalReplicas);
     }
-    if is_global && typed.replicas_max_per_node.is_some_and(|most| most > 0) {
+    if is_global && settings.replicas_max_per_node.is_some_and(|max| max > 0) {
         return Err(ServiceError::GlobalMaxPerNode);
     }
     Ok(())
@@ -103,8 +103,8 @@ pub(crate) async fn grant_files(
     for (class, requests) in [(Class::Secret, secrets), (Class::Config, configs)] {
         let mut files: Vec<_> = task.files_of(class).cloned().collect();
         for request in requests {
-            let found = find(client, class, &request.source).await?;
-            files.push(request.grant(class, (&found.id, &found.spec().name))?);
+            let secret = find(client, class, &request.source).await?;
+            files.push(request.grant(class, (&secret.id, &secret.spec().name))?);
         }
         task.set_files(class, files);
     }
@@ -112,8 +112,8 @@ pub(crate) async fn grant_files(
 }
 
 /// Waits for a service to converge, unless `--detach` was passed.
-pub(crate) async fn wait(client: &Client, how: WaitArgs, id: &str) -> Result<(), Failure> {
-    if how.detach { Ok(()) } else { converge::wait(client, id, how.quiet).await }
+pub(crate) async fn wait(client: &Client, wait_args: WaitArgs, id: &str) -> Result<(), Failure> {
+    if wait_args.detach { Ok(()) } else { converge::wait(client, id, wait_args.quiet).await }
 }
 
 /// Updates a service, prints its name or ID, and waits for its tasks to be replaced.
@@ -150,12 +150,12 @@ pub(crate) async fn change_files(
     for (class, remove) in [(Class::Secret, secrets), (Class::Config, configs)] {
         let is_kept = |grant: &&Grant| {
             let granted = grant.field.as_ref().map(FieldName::as_str);
-            !remove.iter().map(|typed| grant::split_field(typed)).any(|(name, field)| {
+            !remove.iter().map(|text| grant::split_field(text)).any(|(name, field)| {
                 Folded::of(name) == grant.name.folded() && (field.is_none() || field == granted)
             })
         };
-        let kept = task.files_of(class).filter(is_kept).cloned().collect();
-        task.set_files(class, kept);
+        let remaining = task.files_of(class).filter(is_kept).cloned().collect();
+        task.set_files(class, remaining);
     }
     grant_files(client, task, added).await
 }
@@ -167,19 +167,19 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     labels.extend(args.label_add);
     spec.labels = Labels::parse(labels)?;
     let Placement { constraints, preferences, max_per_node, platforms } = &spec.placement;
-    let mut placed = [
+    let mut rules = [
         constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
         preferences.iter().map(ToString::to_string).collect(),
     ];
-    for (list, (add, remove)) in placed.iter_mut().zip([
+    for (list, (add, remove)) in rules.iter_mut().zip([
         (args.constraint_add, args.constraint_rm),
         (args.placement_pref_add, args.placement_pref_rm),
     ]) {
-        let plain = |text: &String| text.replace(' ', "");
-        list.retain(|known| !remove.iter().any(|typed| plain(typed) == plain(known)));
+        let strip_spaces = |text: &String| text.replace(' ', "");
+        list.retain(|existing| !remove.iter().any(|removed| strip_spaces(removed) == strip_spaces(existing)));
         list.extend(add);
     }
-    let [constraints, preferences] = &placed;
+    let [constraints, preferences] = &rules;
     let placement = Placement::parse(constraints, preferences)?;
     // The Docker CLI derived the platforms from the old image, so a new image clears them.
     let platforms = if args.image.is_some() { Vec::new() } else { platforms.clone() };
@@ -188,8 +188,8 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     let env_add = args.env_add.iter().map(|text| environment::parse_variable(text));
     let env_add = environment::resolve(env_add, environment::inherited);
     task.env.retain(|entry| {
-        let is_it = |other: &String| name_of(other) == name_of(entry);
-        !args.env_rm.iter().any(|name| name == name_of(entry)) && !env_add.iter().any(is_it)
+        let has_same_name = |other: &String| name_of(other) == name_of(entry);
+        !args.env_rm.iter().any(|name| name == name_of(entry)) && !env_add.iter().any(has_same_name)
     });
     task.env.extend(env_add);
     args.certificates.apply(&mut task.certificates, args.cert_exec.as_deref())?;
@@ -212,12 +212,12 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
 /// Scales the services, and then waits for all of them to converge.
 pub(crate) async fn scale(
     host: &Host,
-    how: WaitArgs,
-    wanted: Vec<(String, u64)>,
+    wait_args: WaitArgs,
+    targets: Vec<(String, u64)>,
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut scaled = Vec::new();
-    for (reference, replicas) in wanted {
+    for (reference, replicas) in targets {
         let service = client.inspect_service(&reference).await?;
         if service.spec.is_global() {
             return Err(ServiceError::GlobalScale(reference).into());
@@ -228,32 +228,32 @@ pub(crate) async fn scale(
         scaled.push(service.id);
     }
     for id in scaled {
-        wait(&client, how, &id).await?;
+        wait(&client, wait_args, &id).await?;
     }
     Ok(())
 }
 
 /// Restores a service's previous spec.
-pub(crate) async fn rollback(host: &Host, how: WaitArgs, reference: &str) -> Result<(), Failure> {
+pub(crate) async fn rollback(host: &Host, wait_args: WaitArgs, reference: &str) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let service = client.inspect_service(reference).await?;
     client.rollback_service(&service).await?;
     out::line(reference)?;
-    wait(&client, how, &service.id).await
+    wait(&client, wait_args, &service.id).await
 }
 
 /// Applies `--registry-secret`, if it was passed.
 pub(crate) async fn grant_registry(
     client: &Client,
     task: &mut TaskSpec,
-    typed: Option<Registry>,
+    registry_arg: Option<Registry>,
 ) -> Result<(), Failure> {
-    let registry = match typed {
+    let registry = match registry_arg {
         None => return Ok(()),
         Some(Registry(None)) => None,
         Some(Registry(Some(request))) => {
-            let found = find(client, Class::Secret, &request.source).await?;
-            let grant = Grant::for_registry(&found.id, &found.spec().name)?;
+            let secret = find(client, Class::Secret, &request.source).await?;
+            let grant = Grant::for_registry(&secret.id, &secret.spec().name)?;
             Some(Grant { field: request.field, ..grant })
         }
     };
@@ -265,7 +265,7 @@ pub(crate) async fn grant_registry(
 /// prefixes, but such a match is treated as not found.
 async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
     match client.inspect_secret(class, name).await {
-        Ok(found) if found.spec().name.eq_ignore_ascii_case(name) => Ok(found),
+        Ok(secret) if secret.spec().name.eq_ignore_ascii_case(name) => Ok(secret),
         Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
             Err(Failure::new(format_args!("{class} not found: {name}")))
         }

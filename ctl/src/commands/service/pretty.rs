@@ -16,19 +16,19 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
     let files = |class| -> Vec<String> { spec.task.files_of(class).map(file_text).collect() };
     let running = service.running_tasks;
-    let wanted = service.desired_tasks;
+    let desired = service.desired_tasks;
     let tasks = match service.job {
-        None => format!("{running} of {wanted} running"),
+        None => format!("{running} of {desired} running"),
         Some(job) => {
             format!(
-                "{} of {wanted} completed, {} failed, {running} running",
+                "{} of {desired} completed, {} failed, {running} running",
                 job.completed, job.failed
             )
         }
     };
     let update = service.update.as_ref().map(|update| update_text(update, now_ns));
-    let networks = spec.task.networks().iter().map(|one| one.network.as_str());
-    let all = [
+    let networks = spec.task.networks().iter().map(|attachment| attachment.network.as_str());
+    let fields = [
         ("ID", service.id.clone()),
         ("Name", spec.name.to_string()),
         ("Labels", labels.collect::<Vec<_>>().join(", ")),
@@ -45,9 +45,9 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Configs", files(Class::Config).join(", ")),
     ];
     let certificates =
-        spec.task.certificates.iter().map(|one| ("Certificate", cert_grant::text(one)));
-    let there = all.into_iter().chain(certificates).filter(|(_, text)| !text.is_empty());
-    let lines = there.map(|(what, text)| format!("{what:<14}{}\n", out::printable(&text)));
+        spec.task.certificates.iter().map(|grant| ("Certificate", cert_grant::text(grant)));
+    let present = fields.into_iter().chain(certificates).filter(|(_, text)| !text.is_empty());
+    let lines = present.map(|(label, text)| format!("{label:<14}{}\n", out::printable(&text)));
     lines.collect()
 }
 
@@ -71,12 +71,12 @@ fn file_text(grant: &Grant) -> String {
 fn limits(Limits { nano_cpus, memory_bytes, pids }: Limits) -> String {
     let milli = nano_cpus / 1_000_000;
     let cpus = format!("{}.{:03}", milli / 1_000, milli % 1_000);
-    let all = [
+    let limits = [
         (nano_cpus, format!("{} CPUs", cpus.trim_end_matches('0').trim_end_matches('.'))),
         (memory_bytes, format!("{} MiB", memory_bytes >> 20)),
         (pids, format!("{pids} processes")),
     ];
-    all.into_iter()
+    limits.into_iter()
         .filter(|(limit, _)| *limit > 0)
         .map(|(_, text)| text)
         .collect::<Vec<_>>()
@@ -92,8 +92,8 @@ fn placement(placement: &Placement) -> String {
 /// Formats ports as `8080:80/tcp`, or `80/tcp` if the engine picks the published port.
 fn ports(task: &TaskSpec) -> String {
     let port = |port: &Port| {
-        let inside = format!("{}/{}", port.target, port.protocol.word());
-        if port.published == 0 { inside } else { format!("{}:{inside}", port.published) }
+        let target = format!("{}/{}", port.target, port.protocol.word());
+        if port.published == 0 { target } else { format!("{}:{target}", port.published) }
     };
     let ports = task.image.iter().flat_map(|image| &image.options.ports);
     ports.map(port).collect::<Vec<_>>().join(", ")
@@ -102,21 +102,21 @@ fn ports(task: &TaskSpec) -> String {
 /// Describes the last update. A completed rollback is not shown as a failure, since the service
 /// works as before.
 fn update_text(update: &Update, now_ns: i64) -> String {
-    let at = update.ended_at.unwrap_or(update.started_at);
-    let at = i64::try_from(at.nanos()).unwrap_or(i64::MAX);
-    let age = human::age(now_ns, at).to_lowercase();
-    let why = &update.message;
+    let timestamp = update.ended_at.unwrap_or(update.started_at);
+    let timestamp = i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX);
+    let age = human::age(now_ns, timestamp).to_lowercase();
+    let reason = &update.message;
     match (update.cause, update.progress) {
         (Cause::Rollback, Progress::Done) => {
             format!("rolled back {age}; the previous spec is running")
         }
-        (Cause::Rollback, Progress::Running) => format!("rolling back, started {age}: {why}"),
-        (Cause::Rollback, Progress::Paused) => format!("rollback paused {age}: {why}"),
+        (Cause::Rollback, Progress::Running) => format!("rolling back, started {age}: {reason}"),
+        (Cause::Rollback, Progress::Paused) => format!("rollback paused {age}: {reason}"),
         (Cause::Spec | Cause::Values, Progress::Done) => format!("completed {age}"),
         (Cause::Spec | Cause::Values, Progress::Running) => {
             format!("in progress, started {age}")
         }
-        (Cause::Spec | Cause::Values, Progress::Paused) => format!("paused {age}: {why}"),
+        (Cause::Spec | Cause::Values, Progress::Paused) => format!("paused {age}: {reason}"),
     }
 }
 
@@ -160,13 +160,13 @@ mod tests {
         let texts = ["node.role!=manager", "spread=node.labels.rack"].map(str::to_owned);
         let [constraint, preference] = texts;
         service.spec.placement = Placement::parse(&[constraint], &[preference]).unwrap();
-        let shown = text(&service, 0);
+        let output = text(&service, 0);
         for line in [
             "Placement     node.role!=manager, spread=node.labels.rack\n",
             "Ports         8080:80/tcp, 53/udp\n",
             "Secrets       a, b@3\n",
         ] {
-            assert!(shown.contains(line), "{line}{shown}");
+            assert!(output.contains(line), "{line}{output}");
         }
     }
 
@@ -195,8 +195,8 @@ mod tests {
                 ended_at: Some(Timestamp::from_nanos(2_000_000_000)),
                 message: "task x failed".to_owned(),
             });
-            let shown = text(&service, 5_000_000_000);
-            assert_eq!(shown, format!("{start}Last update   {expected}\n{end}"));
+            let output = text(&service, 5_000_000_000);
+            assert_eq!(output, format!("{start}Last update   {expected}\n{end}"));
         }
     }
 }

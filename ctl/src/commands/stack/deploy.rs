@@ -46,44 +46,44 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     }
     let kept: BTreeSet<String> =
         services.iter().map(|service| service.spec.name.to_string()).collect();
-    let named = |values: &[StackValue]| values.iter().map(|value| value.name.clone()).collect();
-    let values: [BTreeSet<String>; 2] = [named(&secrets), named(&configs)];
+    let names_of = |values: &[StackValue]| values.iter().map(|value| value.name.clone()).collect();
+    let values: [BTreeSet<String>; 2] = [names_of(&secrets), names_of(&configs)];
     let secrets = with_values(Class::Secret, secrets)?;
     let configs = with_values(Class::Config, configs)?;
     let client = Client::connect(host).await?;
     warn_about_shared_networks(&client, &services).await;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;
     let configs = look_up(&client, Class::Config, &args.stack, configs).await?;
-    let mut found = Vec::new();
+    let mut planned = Vec::new();
     for service in services {
         look_up_registry(&client, &service, &values[0]).await?;
-        let known = look_up_service(&client, &args.stack, service.spec.name.as_str()).await?;
-        found.push((service, known));
+        let existing = look_up_service(&client, &args.stack, service.spec.name.as_str()).await?;
+        planned.push((service, existing));
     }
-    let mut done = Vec::new();
-    let ids = match Box::pin(change(&client, [secrets, configs], found, &mut done)).await {
+    let mut applied = Vec::new();
+    let ids = match Box::pin(change(&client, [secrets, configs], planned, &mut applied)).await {
         Ok(ids) => ids,
-        Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, done, failure)).await),
+        Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, applied, failure)).await),
     };
     // Prune last, because removals cannot be undone. If a service fails to converge, the deployment
     // is not rolled back, so that the result is the same with and without `--detach`.
-    let rest = async {
+    let finish = async {
         prune(&client, &args, &kept, &values).await?;
         for id in ids.iter().filter(|_| !args.detach) {
             converge::wait(&client, id, args.quiet).await?;
         }
         Ok(())
     };
-    Box::pin(rest).await.map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
+    Box::pin(finish).await.map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
 }
 
 /// Validates a service's spec locally, using placeholder IDs for its secrets and configs.
 fn validate_service(service: &StackService) -> Result<(), Failure> {
     let mut spec = service.spec.clone();
-    let any = ObjectId::from_entropy([0; 17]);
+    let placeholder_id = ObjectId::from_entropy([0; 17]);
     for (class, requests) in [(Class::Secret, &service.secrets), (Class::Config, &service.configs)]
     {
-        let files = requests.iter().map(|one| one.grant(class, (any.as_str(), &one.source)));
+        let files = requests.iter().map(|request| request.grant(class, (placeholder_id.as_str(), &request.source)));
         Arc::make_mut(&mut spec.task).set_files(class, files.collect::<Result<_, _>>()?);
     }
     let checked = spec.checked().map(drop);
@@ -96,24 +96,24 @@ async fn look_up_registry(
     service: &StackService,
     secrets: &BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let other = service.registry.clone().filter(|request| !secrets.contains(&request.source));
-    service::grant_registry(client, &mut TaskSpec::default(), Some(Registry(other))).await
+    let external = service.registry.clone().filter(|request| !secrets.contains(&request.source));
+    service::grant_registry(client, &mut TaskSpec::default(), Some(Registry(external))).await
 }
 
-/// Applies all changes, records them in `done`, and returns the service IDs.
+/// Applies all changes, records them in `applied`, and returns the service IDs.
 async fn change(
     client: &Client,
     [secrets, configs]: [Vec<PlannedValue>; 2],
     mut services: Vec<(StackService, Option<Service>)>,
-    done: &mut Vec<AppliedChange>,
+    applied: &mut Vec<AppliedChange>,
 ) -> Result<Vec<String>, Failure> {
-    Box::pin(apply_values(client, Class::Secret, secrets, done)).await?;
-    Box::pin(apply_values(client, Class::Config, configs, done)).await?;
+    Box::pin(apply_values(client, Class::Secret, secrets, applied)).await?;
+    Box::pin(apply_values(client, Class::Config, configs, applied)).await?;
     let mut ids = Vec::new();
     // A job's effects cannot be undone, so start jobs only after all other services are accepted.
     services.sort_by_key(|(service, _)| service.spec.is_job());
-    for (service, known) in services {
-        ids.push(Box::pin(put(client, service, known, done)).await?);
+    for (service, existing) in services {
+        ids.push(Box::pin(put(client, service, existing, applied)).await?);
     }
     Ok(ids)
 }
@@ -141,7 +141,7 @@ async fn prune(
 async fn warn_about_shared_networks(client: &Client, services: &[StackService]) {
     let mut networks = services.iter().flat_map(|service| service.spec.task.networks());
     let mut seen = BTreeSet::new();
-    let Some(shared) = networks.find(|one| !seen.insert(&one.network)) else { return };
+    let Some(shared) = networks.find(|attachment| !seen.insert(&attachment.network)) else { return };
     // Also warn if the caller cannot list nodes, since there may be several.
     if !client.nodes().await.is_ok_and(|list| list.nodes.len() == 1) {
         out::error_line(format_args!(
@@ -164,12 +164,12 @@ fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue
         let plaintext = match &mut value.source {
             Source::File(path) => Some(Plaintext::obtain(class, &value.key, Some(path))?),
             Source::Environment(variable) => {
-                let found = std::env::var_os(&*variable).ok_or_else(|| {
+                let contents = std::env::var_os(&*variable).ok_or_else(|| {
                     let key = value.key.clone();
                     let variable = variable.clone();
                     StackError::NotSet { class, key, variable }
                 })?;
-                let bytes = Zeroizing::new(std::os::unix::ffi::OsStringExt::into_vec(found));
+                let bytes = Zeroizing::new(std::os::unix::ffi::OsStringExt::into_vec(contents));
                 Some(Plaintext::of_bytes(class, variable, bytes)?)
             }
             Source::Content(text) => {
@@ -190,32 +190,32 @@ async fn look_up(
     stack: &str,
     values: Vec<PlannedValue>,
 ) -> Result<Vec<PlannedValue>, Failure> {
-    let mut found = Vec::new();
-    for mut wanted in values {
-        let StackValue { name, source, template_driver, .. } = &wanted.value;
-        wanted.found = match client.inspect_secret(class, name).await {
-            Ok(one) if one.spec().name.eq_ignore_ascii_case(name) => Some(one),
+    let mut resolved = Vec::new();
+    for mut planned in values {
+        let StackValue { name, source, template_driver, .. } = &planned.value;
+        planned.found = match client.inspect_secret(class, name).await {
+            Ok(existing) if existing.spec().name.eq_ignore_ascii_case(name) => Some(existing),
             Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
             Err(error) => return Err(error.into()),
         };
         let driver = if let Source::Driver(driver) = source { driver.as_str() } else { "" };
-        match (&wanted.found, source) {
+        match (&planned.found, source) {
             (None, Source::External) => {
                 return Err(Failure::new(format_args!("{class} not found: {name}")));
             }
             (None, _) | (_, Source::External) => {}
-            (Some(one), _) if one.spec().labels.get(STACK_LABEL).is_none_or(|of| of != stack) => {
+            (Some(existing), _) if existing.spec().labels.get(STACK_LABEL).is_none_or(|owner| owner != stack) => {
                 let hint = "mark it as external or rename it in the Compose file";
                 return Err(StackError::Foreign(class.to_string(), name.clone(), hint).into());
             }
-            (Some(one), _)
-                if one.spec().driver == driver
-                    && one.spec().template_driver == *template_driver => {}
+            (Some(existing), _)
+                if existing.spec().driver == driver
+                    && existing.spec().template_driver == *template_driver => {}
             (Some(_), _) => return Err(StackError::OtherKind { class, name: name.clone() }.into()),
         }
-        found.push(wanted);
+        resolved.push(planned);
     }
-    Ok(found)
+    Ok(resolved)
 }
 
 /// Creates the secrets or configs that do not exist yet, and then rotates the ones whose values
@@ -224,27 +224,27 @@ async fn apply_values(
     client: &Client,
     class: Class,
     values: Vec<PlannedValue>,
-    done: &mut Vec<AppliedChange>,
+    applied: &mut Vec<AppliedChange>,
 ) -> Result<(), Failure> {
-    let mut again = Vec::new();
+    let mut rotations = Vec::new();
     let mut before = Vec::new();
-    for PlannedValue { value, plaintext, found } in values {
+    for PlannedValue { value, plaintext, found: existing } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
-        match (found, source) {
+        match (existing, source) {
             (_, Source::External) => {}
-            (Some(found), _) => {
+            (Some(existing), _) => {
                 if let Some(plaintext) = plaintext {
-                    let name = found.spec().name.clone();
-                    let id = found.id.clone();
-                    let current = undo::current(&found).unwrap_or_default();
-                    again.push((name.clone(), plaintext));
+                    let name = existing.spec().name.clone();
+                    let id = existing.id.clone();
+                    let current = undo::current(&existing).unwrap_or_default();
+                    rotations.push((name.clone(), plaintext));
                     before.push(RotatedValue { name, id, before: current, added: 0 });
                 }
-                if found.spec().labels != labels {
-                    let seen = Some((labels.clone(), found.version_index));
-                    let change = MetadataChange { labels: seen, version_limit: None, expiry: None };
-                    client.update_secret(class, &found.id, change).await?;
-                    done.push(AppliedChange::Labeled { class, before: Box::new(found), labels });
+                if existing.spec().labels != labels {
+                    let versioned_labels = Some((labels.clone(), existing.version_index));
+                    let change = MetadataChange { labels: versioned_labels, version_limit: None, expiry: None };
+                    client.update_secret(class, &existing.id, change).await?;
+                    applied.push(AppliedChange::Labeled { class, before: Box::new(existing), labels });
                 }
             }
             (None, source) => {
@@ -256,11 +256,11 @@ async fn apply_values(
                 let value = plaintext.unwrap_or_else(Plaintext::none);
                 let ids =
                     client.create_secrets(class, vec![(name.clone(), value)], &options).await?;
-                done.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
+                applied.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
             }
         }
     }
-    rotate(client, class, again, before, done).await
+    rotate(client, class, rotations, before, applied).await
 }
 
 /// Rotates the values that have changed. `before` holds their previous versions, in the same order.
@@ -269,19 +269,19 @@ async fn rotate(
     class: Class,
     values: Vec<(String, Plaintext)>,
     before: Vec<RotatedValue>,
-    done: &mut Vec<AppliedChange>,
+    applied: &mut Vec<AppliedChange>,
 ) -> Result<(), Failure> {
     let mut before = before.into_iter();
-    for part in batches(values) {
+    for batch in batches(values) {
         let rotation = Rotation { is_active: true, only_changed: true, ..Rotation::default() };
-        let numbers = client.rotate_secrets(class, part, rotation).await?;
-        let all = numbers.into_iter().zip(&mut before).filter(|(added, _)| *added != 0);
-        let all: Vec<_> = all.map(|(added, one)| RotatedValue { added, ..one }).collect();
+        let numbers = client.rotate_secrets(class, batch, rotation).await?;
+        let rotated = numbers.into_iter().zip(&mut before).filter(|(added, _)| *added != 0);
+        let rotated: Vec<_> = rotated.map(|(added, value)| RotatedValue { added, ..value }).collect();
         let line = |RotatedValue { name, added, .. }: &RotatedValue| {
             format!("Rotating {class} {name} to version {added}")
         };
-        let lines: Vec<_> = all.iter().map(line).collect();
-        done.extend((!all.is_empty()).then_some(AppliedChange::RotatedValue(class, all)));
+        let lines: Vec<_> = rotated.iter().map(line).collect();
+        applied.extend((!rotated.is_empty()).then_some(AppliedChange::RotatedValue(class, rotated)));
         lines.into_iter().try_for_each(out::progress)?;
     }
     Ok(())
@@ -290,18 +290,18 @@ async fn rotate(
 /// Splits values into batches that each fit in one request.
 fn batches(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
     let mut batches = Vec::<Vec<_>>::new();
-    let mut room = 0;
+    let mut capacity = 0;
     for (name, value) in values {
         // Estimate the encoded size: the value, the name, and a margin for protobuf overhead.
         let bytes = value.size_bytes() + name.len() + 64;
         match batches.last_mut() {
-            Some(part) if bytes <= room => part.push((name, value)),
+            Some(batch) if bytes <= capacity => batch.push((name, value)),
             _ => {
                 batches.push(vec![(name, value)]);
-                room = REQUEST_BYTES_MAX;
+                capacity = REQUEST_BYTES_MAX;
             }
         }
-        room = room.saturating_sub(bytes);
+        capacity = capacity.saturating_sub(bytes);
     }
     batches
 }
@@ -313,9 +313,9 @@ async fn look_up_service(
     name: &str,
 ) -> Result<Option<Service>, Failure> {
     match client.inspect_service(name).await {
-        Ok(known) if known.spec.name.as_str() != name => Ok(None),
-        Ok(known) if known.spec.labels.as_map().get(STACK_LABEL).is_some_and(|of| of == stack) => {
-            Ok(Some(known))
+        Ok(existing) if existing.spec.name.as_str() != name => Ok(None),
+        Ok(existing) if existing.spec.labels.as_map().get(STACK_LABEL).is_some_and(|owner| owner == stack) => {
+            Ok(Some(existing))
         }
         Ok(_) => {
             let kind = "service".to_owned();
@@ -331,26 +331,26 @@ async fn look_up_service(
 async fn put(
     client: &Client,
     service: StackService,
-    known: Option<Service>,
-    done: &mut Vec<AppliedChange>,
+    existing: Option<Service>,
+    applied: &mut Vec<AppliedChange>,
 ) -> Result<String, Failure> {
     let StackService { mut spec, secrets, configs, registry } = service;
     let task = Arc::make_mut(&mut spec.task);
     service::grant_registry(client, task, Some(Registry(registry))).await?;
     service::grant_files(client, task, [secrets, configs]).await?;
-    let Some(known) = known else {
+    let Some(existing) = existing else {
         out::progress(format_args!("Creating service {}", spec.name))?;
         let id = client.create_service(&spec).await?;
-        done.push(AppliedChange::CreatedService { name: spec.name.to_string(), id: id.clone() });
+        applied.push(AppliedChange::CreatedService { name: spec.name.to_string(), id: id.clone() });
         return Ok(id);
     };
-    out::progress(format_args!("Updating service {} (id: {})", spec.name, known.id))?;
-    task.forced = known.spec.task.forced;
-    client.update_service(&known, &spec).await?;
-    let id = known.id.clone();
-    done.extend(
-        (known.spec != spec || spec.is_job())
-            .then(|| AppliedChange::UpdatedService(Box::new(known))),
+    out::progress(format_args!("Updating service {} (id: {})", spec.name, existing.id))?;
+    task.forced = existing.spec.task.forced;
+    client.update_service(&existing, &spec).await?;
+    let id = existing.id.clone();
+    applied.extend(
+        (existing.spec != spec || spec.is_job())
+            .then(|| AppliedChange::UpdatedService(Box::new(existing))),
     );
     Ok(id)
 }
@@ -412,12 +412,12 @@ mod tests {
             let plaintext = Plaintext::of_bytes(Class::Config, "x", Zeroizing::new(vec![1; bytes]));
             ("x".to_owned(), plaintext.unwrap())
         };
-        let most = value_bytes_max(Class::Config);
+        let max = value_bytes_max(Class::Config);
         for (sizes, expected) in [
             (&[][..], &[][..]),
             (&[1, 2, 3], &[3]),
-            (&[most; 4], &[4]),
-            (&[most, most, most, most, most, 1], &[4, 2]),
+            (&[max; 4], &[4]),
+            (&[max, max, max, max, max, 1], &[4, 2]),
         ] {
             let batches = batches(sizes.iter().map(|size| value(*size)).collect());
             let counts: Vec<_> = batches.iter().map(Vec::len).collect();

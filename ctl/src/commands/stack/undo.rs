@@ -53,32 +53,32 @@ enum UndoError {
 /// Returns the current version number.
 pub(super) fn current(value: &v1::Value) -> Option<u32> {
     let mut versions = value.versions.iter();
-    versions.find(|one| one.labels.iter().any(|label| label == "current")).map(|one| one.number)
+    versions.find(|version| version.labels.iter().any(|label| label == "current")).map(|version| version.number)
 }
 
 /// Rolls back the changes in reverse order, and adds each outcome to `failure`.
 pub(super) async fn roll_back_all(
     client: &Client,
-    done: Vec<AppliedChange>,
+    applied: Vec<AppliedChange>,
     mut failure: Failure,
 ) -> Failure {
-    let mut is_answering = true;
-    let mut is_whole = true;
-    for change in done.iter().rev() {
+    let mut is_responsive = true;
+    let mut is_complete = true;
+    for change in applied.iter().rev() {
         // Stop calling an unresponsive daemon, since every call would time out.
-        let undone = if is_answering { Some(change.undo(client).await) } else { None };
-        is_whole &= matches!(undone, Some(Ok(())));
-        let what = change.text();
+        let undone = if is_responsive { Some(change.undo(client).await) } else { None };
+        is_complete &= matches!(undone, Some(Ok(())));
+        let description = change.text();
         failure = failure.with_note(match undone {
-            Some(Ok(())) => format!("Rolled back: {what}"),
+            Some(Ok(())) => format!("Rolled back: {description}"),
             Some(Err(error)) => {
-                is_answering = !is_unresponsive(&error);
-                format!("Not rolled back: {what}: {error}")
+                is_responsive = !is_unresponsive(&error);
+                format!("Not rolled back: {description}: {error}")
             }
-            None => format!("Not rolled back: {what}"),
+            None => format!("Not rolled back: {description}"),
         });
     }
-    if is_whole {
+    if is_complete {
         return failure;
     }
     failure.with_note("The stack is partly deployed: fix the error and deploy again.")
@@ -101,11 +101,11 @@ impl AppliedChange {
             Self::Labeled { class, before, .. } => {
                 format!("the new labels of {class} {}", before.spec().name)
             }
-            Self::RotatedValue(class, all) => {
-                let one = |RotatedValue { name, before, added, .. }: &RotatedValue| {
+            Self::RotatedValue(class, values) => {
+                let describe = |RotatedValue { name, before, added, .. }: &RotatedValue| {
                     format!("{class} {name} from version {before} to {added}")
                 };
-                format!("the rotation of {}", all.iter().map(one).collect::<Vec<_>>().join(", "))
+                format!("the rotation of {}", values.iter().map(describe).collect::<Vec<_>>().join(", "))
             }
             Self::CreatedService { name, .. } => format!("the new service {name}"),
             Self::UpdatedService(before) => format!("the update of service {}", before.spec.name),
@@ -116,15 +116,15 @@ impl AppliedChange {
         match self {
             Self::CreatedValue { class, id, .. } => Ok(client.remove_secret(*class, id).await?),
             Self::Labeled { class, before, labels } => {
-                let now = client.inspect_secret(*class, &before.id).await?;
-                if now.spec().labels != *labels {
+                let latest = client.inspect_secret(*class, &before.id).await?;
+                if latest.spec().labels != *labels {
                     return Err(UndoError::ChangedAgain);
                 }
-                let labels = Some((before.spec().labels.clone(), now.version_index));
+                let labels = Some((before.spec().labels.clone(), latest.version_index));
                 let change = MetadataChange { labels, version_limit: None, expiry: None };
-                Ok(client.update_secret(*class, &now.id, change).await?)
+                Ok(client.update_secret(*class, &latest.id, change).await?)
             }
-            Self::RotatedValue(class, all) => rotate_back(client, *class, all).await,
+            Self::RotatedValue(class, values) => rotate_back(client, *class, values).await,
             Self::CreatedService { id, .. } => Ok(client.remove_service(id).await?),
             Self::UpdatedService(before) if before.spec.is_job() => Err(UndoError::Job),
             Self::UpdatedService(before) => roll_back(client, before).await,
@@ -134,9 +134,9 @@ impl AppliedChange {
 
 /// Reactivates the previous versions. The new versions are not destroyed, because a task may
 /// already depend on one, for example to decrypt data that it has stored.
-async fn rotate_back(client: &Client, class: Class, all: &[RotatedValue]) -> Result<(), UndoError> {
+async fn rotate_back(client: &Client, class: Class, values: &[RotatedValue]) -> Result<(), UndoError> {
     let mut versions = Vec::new();
-    for RotatedValue { id, before, added, .. } in all {
+    for RotatedValue { id, before, added, .. } in values {
         if current(&client.inspect_secret(class, id).await?) != Some(*added) {
             return Err(UndoError::ChangedAgain);
         }
@@ -146,13 +146,13 @@ async fn rotate_back(client: &Client, class: Class, all: &[RotatedValue]) -> Res
 }
 
 async fn roll_back(client: &Client, before: &Service) -> Result<(), UndoError> {
-    let now = client.inspect_service(&before.id).await?;
+    let latest = client.inspect_service(&before.id).await?;
     // There is nothing to do if the service has already rolled back automatically.
-    if now.spec == before.spec {
+    if latest.spec == before.spec {
         return Ok(());
     }
-    if now.previous.as_deref() != Some(&before.spec) {
+    if latest.previous.as_deref() != Some(&before.spec) {
         return Err(UndoError::ChangedAgain);
     }
-    Ok(client.rollback_service(&now).await?)
+    Ok(client.rollback_service(&latest).await?)
 }

@@ -95,9 +95,9 @@ impl Services for FakeService {
         let before = self.service(&reference)?;
         assert_eq!(expected, before.version_index);
         let spec = spec.unwrap_or_default();
-        let tasks = spec.replicas;
-        let running_tasks = tasks;
-        let desired_tasks = tasks;
+        let replicas = spec.replicas;
+        let running_tasks = replicas;
+        let desired_tasks = replicas;
         let name = spec.name.clone();
         let previous = before.spec.clone();
         let spec = Some(spec);
@@ -152,13 +152,13 @@ impl Services for FakeService {
             at: CREATED_AT,
             line: line.trim_ascii_end().to_vec(),
         };
-        let said: [&[u8]; 2] = [b"(the task waits for a new value)", b"(the task now sleeps)"];
+        let markers: [&[u8]; 2] = [b"(the task waits for a new value)", b"(the task now sleeps)"];
         let state = self.state();
         let mut lines: Vec<Vec<u8>> = state
             .secrets
             .values()
-            .flat_map(|secret| secret.values.values().zip(said))
-            .flat_map(|(value, said)| [value.clone(), said.to_vec()])
+            .flat_map(|secret| secret.values.values().zip(markers))
+            .flat_map(|(value, marker)| [value.clone(), marker.to_vec()])
             .collect();
         let mut specs = state.services.values().flat_map(|service| &service.spec);
         if specs.any(|spec| !spec.certificates.is_empty()) {
@@ -167,9 +167,9 @@ impl Services for FakeService {
         }
         drop(state);
         let chunks = lines.iter().map(|line| chunk(v1::LogStream::Stdout, line));
-        let all: Vec<_> =
+        let chunks: Vec<_> =
             std::iter::once(chunk(v1::LogStream::Stderr, b"a complaint")).chain(chunks).collect();
-        answer(Box::pin(stream::iter(all.into_iter().map(Ok))))
+        answer(Box::pin(stream::iter(chunks.into_iter().map(Ok))))
     }
 }
 
@@ -180,7 +180,7 @@ impl FakeService {
             let name = service.spec.as_ref().map(|spec| spec.name.as_str());
             service.id == reference || name == Some(reference)
         };
-        let missing = || Status::not_found(format!("service {reference} not found"));
-        state.services.values().find(is_match).cloned().ok_or_else(missing)
+        let not_found = || Status::not_found(format!("service {reference} not found"));
+        state.services.values().find(is_match).cloned().ok_or_else(not_found)
     }
 }

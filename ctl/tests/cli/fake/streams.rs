@@ -13,9 +13,9 @@ use super::{FakeService, RpcResult, answer};
 type MessageStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Streams `messages`, and then either closes or stays open forever.
-fn sent<T: Send + 'static>(messages: Vec<T>, ends: bool) -> MessageStream<T> {
+fn sent<T: Send + 'static>(messages: Vec<T>, closes: bool) -> MessageStream<T> {
     let messages = stream::iter(messages.into_iter().map(Ok));
-    if ends { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }
+    if closes { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }
 }
 
 impl Events for FakeService {
@@ -29,15 +29,15 @@ impl Events for FakeService {
         let Some(after) = request.into_inner().after else {
             return answer(sent(Vec::new(), state.closes_event_stream));
         };
-        let first = state.events.first().map_or(0, |event| event.index);
-        if after != 0 && after + 1 < first {
+        let first_index = state.events.first().map_or(0, |event| event.index);
+        if after != 0 && after + 1 < first_index {
             return Err(Status::out_of_range(format!("index {after} is no longer remembered")));
         }
-        let is_behind = |event: &&v1::Event| event.index > after;
-        let events = state.events.iter().filter(is_behind).cloned().collect();
-        let mut answer = Response::new(sent(events, state.closes_event_stream));
-        answer.metadata_mut().insert("coffer-forgotten-until", state.forgotten_until.into());
-        Ok(answer)
+        let is_newer = |event: &&v1::Event| event.index > after;
+        let events = state.events.iter().filter(is_newer).cloned().collect();
+        let mut response = Response::new(sent(events, state.closes_event_stream));
+        response.metadata_mut().insert("coffer-forgotten-until", state.forgotten_until.into());
+        Ok(response)
     }
 }
 
@@ -47,7 +47,7 @@ impl Audit for FakeService {
     async fn query(&self, _: Request<v1::AuditQuery>) -> RpcResult<Self::QueryStream> {
         let records =
             self.state().records.clone().into_iter().map(v1::audit_answer::Answer::Record);
-        answer(sent(records.map(|one| v1::AuditAnswer { answer: Some(one) }).collect(), true))
+        answer(sent(records.map(|record| v1::AuditAnswer { answer: Some(record) }).collect(), true))
     }
 
     async fn verify(

@@ -13,17 +13,17 @@ impl Tokens for FakeService {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
-        let asked = request.into_inner();
-        let expires_at = asked
+        let request = request.into_inner();
+        let expires_at = request
             .ttl_secs
             .map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
         answer(v1::CreateTokenResponse {
             token: "SWMTKN-1-f".to_owned(),
             listed: Some(v1::Token {
                 id: "tok3".to_owned(),
-                role: asked.role,
+                role: request.role,
                 expires_at,
-                uses_max: asked.uses,
+                uses_max: request.uses,
                 ..v1::Token::default()
             }),
             advertise_addr: "127.0.0.1:2377".to_owned(),

@@ -53,15 +53,15 @@ impl Class {
         let is_match = |stored: &&mut StoredValue| {
             stored.spec.name.eq_ignore_ascii_case(reference) || stored.id.starts_with(reference)
         };
-        let missing = || Status::not_found(format!("{} {reference} not found", self.word()));
-        self.objects(state).values_mut().find(is_match).ok_or_else(missing)
+        let not_found = || Status::not_found(format!("{} {reference} not found", self.word()));
+        self.objects(state).values_mut().find(is_match).ok_or_else(not_found)
     }
 }
 
 impl StoredValue {
     fn wire(&self, class: Class, with_versions: bool) -> v1::Value {
         let current = self.tags["current"];
-        let version = |(number, value): (&u32, &Vec<u8>)| v1::Version {
+        let to_version = |(number, value): (&u32, &Vec<u8>)| v1::Version {
             number: *number,
             created_at: CREATED_AT,
             labels: self
@@ -74,7 +74,7 @@ impl StoredValue {
             is_object: false,
         };
         let data = if class == Class::Config { self.values[&current].clone() } else { Vec::new() };
-        let holder = |(version, service, tasks): &(u32, String, u64)| v1::Holder {
+        let to_holder = |(version, service, tasks): &(u32, String, u64)| v1::Holder {
             version: *version,
             service: service.clone(),
             tasks: *tasks,
@@ -87,19 +87,19 @@ impl StoredValue {
             updated_at: CREATED_AT,
             spec: Some(self.spec.clone()),
             current,
-            versions: self.values.iter().filter(|_| with_versions).map(version).collect(),
+            versions: self.values.iter().filter(|_| with_versions).map(to_version).collect(),
             version_limit: self.version_limit,
             data,
-            holders: self.holders.iter().map(holder).collect(),
+            holders: self.holders.iter().map(to_holder).collect(),
             ..v1::Value::default()
         }
     }
 
     fn make_current(&mut self, number: u32) {
-        if let Some(before) = self.tags.insert("current".to_owned(), number) {
-            self.tags.insert("previous".to_owned(), before);
+        if let Some(previous) = self.tags.insert("current".to_owned(), number) {
+            self.tags.insert("previous".to_owned(), previous);
         }
-        self.tags.retain(|label, at| label != "pending" || *at != number);
+        self.tags.retain(|label, version| label != "pending" || *version != number);
     }
 
     fn refuse_stale(&self, expected: u64) -> Result<(), Status> {
@@ -116,7 +116,7 @@ impl StoredValue {
             "id" => self.id.starts_with(&filter.value),
             "names" => name == filter.value.to_lowercase(),
             "label" => match filter.value.split_once('=') {
-                Some((key, value)) => self.spec.labels.get(key).is_some_and(|found| found == value),
+                Some((key, value)) => self.spec.labels.get(key).is_some_and(|actual| actual == value),
                 None => self.spec.labels.contains_key(&filter.value),
             },
             _ => name.starts_with(&filter.value.to_lowercase()),
@@ -125,10 +125,10 @@ impl StoredValue {
 }
 
 fn known(class: Class, filters: &[v1::Filter]) -> Result<(), Status> {
-    let known = |key: &str| {
+    let is_supported = |key: &str| {
         ["id", "name", "label"].contains(&key) || (key == "names" && class == Class::Secret)
     };
-    match filters.iter().find(|filter| !known(&filter.key)) {
+    match filters.iter().find(|filter| !is_supported(&filter.key)) {
         Some(filter) => Err(Status::invalid_argument(format!("invalid filter '{}'", filter.key))),
         None => Ok(()),
     }
@@ -142,27 +142,27 @@ impl FakeService {
     ) -> RpcResult<v1::CreateSecretsResponse> {
         let mut state = self.state();
         let objects = class.objects(&mut state);
-        let mut after = objects.clone();
+        let mut updated = objects.clone();
         let mut ids = Vec::new();
-        for new in request.values {
-            let spec = new.spec.unwrap_or_default();
-            let id = format!("{:025}", after.len());
+        for new_secret in request.values {
+            let spec = new_secret.spec.unwrap_or_default();
+            let id = format!("{:025}", updated.len());
             let stored = StoredValue {
                 id: id.clone(),
                 spec: spec.clone(),
                 version_index: 11,
-                version_limit: new.version_limit,
-                values: BTreeMap::from([(1, new.value)]),
+                version_limit: new_secret.version_limit,
+                values: BTreeMap::from([(1, new_secret.value)]),
                 tags: BTreeMap::from([("current".to_owned(), 1)]),
                 holders: Vec::new(),
             };
-            if after.insert(spec.name.clone(), stored).is_some() {
+            if updated.insert(spec.name.clone(), stored).is_some() {
                 let text = format!("{} {} already exists", class.word(), spec.name);
                 return Err(Status::already_exists(text));
             }
             ids.push(id);
         }
-        *objects = after;
+        *objects = updated;
         answer(v1::CreateSecretsResponse { ids, index: 11 })
     }
 
@@ -194,8 +194,8 @@ impl FakeService {
         request: v1::InspectSecretRequest,
     ) -> RpcResult<v1::InspectSecretResponse> {
         let mut state = self.state();
-        let found = class.find(&mut state, &request.reference)?.wire(class, true);
-        answer(v1::InspectSecretResponse { value: Some(found), index: 11 })
+        let value = class.find(&mut state, &request.reference)?.wire(class, true);
+        answer(v1::InspectSecretResponse { value: Some(value), index: 11 })
     }
 
     /// Returns at most two values per response, to exercise batching.
@@ -206,9 +206,9 @@ impl FakeService {
     ) -> RpcResult<v1::ReadValuesResponse> {
         let mut state = self.state();
         let mut values = Vec::new();
-        for one in request.values.iter().take(2) {
-            let stored = class.find(&mut state, &one.reference)?;
-            let version = if one.version.is_empty() { "current" } else { &one.version };
+        for selector in request.values.iter().take(2) {
+            let stored = class.find(&mut state, &selector.reference)?;
+            let version = if selector.version.is_empty() { "current" } else { &selector.version };
             let number = version.parse().unwrap_or_else(|_| stored.tags[version]);
             let name = stored.spec.name.clone();
             let version_index = stored.version_index;
@@ -240,19 +240,19 @@ impl FakeService {
         request: v1::RotateSecretsRequest,
     ) -> RpcResult<v1::RotateSecretsResponse> {
         let mut state = self.state();
-        for new in &request.versions {
-            class.find(&mut state, &new.reference)?.refuse_stale(new.expected)?;
+        for new_version in &request.versions {
+            class.find(&mut state, &new_version.reference)?.refuse_stale(new_version.expected)?;
         }
         let mut numbers = Vec::new();
-        for new in request.versions {
-            let stored = class.find(&mut state, &new.reference)?;
+        for new_version in request.versions {
+            let stored = class.find(&mut state, &new_version.reference)?;
             let current = stored.values.get(&stored.tags["current"]);
-            if request.only_changed && current == Some(&new.value) {
+            if request.only_changed && current == Some(&new_version.value) {
                 numbers.push(0);
                 continue;
             }
             let number = stored.values.keys().last().copied().unwrap_or(0) + 1;
-            stored.values.insert(number, new.value);
+            stored.values.insert(number, new_version.value);
             stored.version_index += 1;
             if request.keep_pending {
                 stored.tags.insert("pending".to_owned(), number);
@@ -274,19 +274,19 @@ impl FakeService {
     ) -> RpcResult<v1::ChangeResponse> {
         let mut state = self.state();
         let mut numbers = Vec::new();
-        for one in &request.values {
-            let stored = class.find(&mut state, &one.reference)?;
-            let version = if one.version.is_empty() { "pending" } else { &one.version };
+        for selector in &request.values {
+            let stored = class.find(&mut state, &selector.reference)?;
+            let version = if selector.version.is_empty() { "pending" } else { &selector.version };
             let number = version.parse().ok().or_else(|| stored.tags.get(version).copied());
-            let missing = || {
+            let not_found = || {
                 let word = class.word();
                 let name = &stored.spec.name;
                 Status::not_found(format!("{word} {name} has no version {version}"))
             };
-            numbers.push(number.ok_or_else(missing)?);
+            numbers.push(number.ok_or_else(not_found)?);
         }
-        for (one, number) in request.values.iter().zip(numbers) {
-            class.find(&mut state, &one.reference)?.make_current(number);
+        for (selector, number) in request.values.iter().zip(numbers) {
+            class.find(&mut state, &selector.reference)?.make_current(number);
         }
         answer(v1::ChangeResponse { index: 12 })
     }
@@ -300,8 +300,8 @@ impl FakeService {
         let mut steps = Vec::new();
         for reference in &request.references {
             let stored = class.find(&mut state, reference)?;
-            let missing = || Status::failed_precondition(format!("{reference} has no previous"));
-            let previous = stored.tags.get("previous").copied().ok_or_else(missing)?;
+            let no_previous = || Status::failed_precondition(format!("{reference} has no previous"));
+            let previous = stored.tags.get("previous").copied().ok_or_else(no_previous)?;
             let from = stored.tags["current"];
             steps.push(v1::RollbackStep { from, to: previous, was_canary: false });
             stored.make_current(previous);
@@ -316,7 +316,7 @@ impl FakeService {
     ) -> RpcResult<v1::ChangeResponse> {
         let mut state = self.state();
         let stored = class.find(&mut state, &request.reference)?;
-        if !request.force && stored.holders.iter().any(|(held, ..)| *held == request.number) {
+        if !request.force && stored.holders.iter().any(|(version, ..)| *version == request.number) {
             return Err(Status::failed_precondition("it is held"));
         }
         match stored.values.remove(&request.number) {

@@ -77,7 +77,7 @@ fn import_strips_text_and_finds_the_earliest_expiry() {
 
 #[test]
 fn each_ca_defect_has_a_specific_error() {
-    let rows: [(Change, ImportError); 11] = [
+    let cases: [(Change, ImportError); 11] = [
         (|_, ca| ca.is_ca = IsCa::ExplicitNoCa, defect(1, CaError::NotCa)),
         (|root, _| root.key_usages = vec![KeyUsagePurpose::CrlSign], defect(2, CaError::NotCa)),
         (
@@ -112,7 +112,7 @@ fn each_ca_defect_has_a_specific_error() {
         ),
         (|_, ca| ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any], ImportError::Usage),
     ];
-    for (change, expected) in rows {
+    for (change, expected) in cases {
         let org = Organization::new(change);
         assert_eq!(org.import(&[&org.ca, &org.root]), Err(expected));
     }
@@ -148,12 +148,12 @@ fn name_constraints_of_the_whole_chain_are_obeyed() {
     });
     let signer = org.signer();
     let key = new_key();
-    let only_dns = Some("allow only corp.example, .lab.example");
+    let dns_rule = Some("allow only corp.example, .lab.example");
     for (names, expected) in [
         ("corp.example a.b.corp.example *.lab.example 10.1.2.3", None),
         ("chr.corp.example x.eu.corp.example *.eu.corp.example", None),
-        ("corp.example evilcorp.example", only_dns),
-        ("lab.example", only_dns),
+        ("corp.example evilcorp.example", dns_rule),
+        ("lab.example", dns_rule),
         ("hr.corp.example", Some("exclude hr.corp.example")),
         ("a.hr.corp.example", Some("exclude hr.corp.example")),
         ("*.corp.example", Some("exclude hr.corp.example")),
@@ -166,8 +166,8 @@ fn name_constraints_of_the_whole_chain_are_obeyed() {
         let expected = expected.map(|rule| SignError::Constraint { name, rule: rule.into() });
         assert_eq!(signer.leaf(&plan(names), &key).err(), expected, "{names}");
     }
-    let as_host = LeafPlan { common_name: Some("bank.example"), ..plan("10.0.0.1") };
-    assert!(matches!(signer.leaf(&as_host, &key), Err(SignError::Constraint { .. })));
+    let host_in_cn = LeafPlan { common_name: Some("bank.example"), ..plan("10.0.0.1") };
+    assert!(matches!(signer.leaf(&host_in_cn, &key), Err(SignError::Constraint { .. })));
 }
 
 #[test]
@@ -177,14 +177,14 @@ fn usage_and_uri_restrictions_are_obeyed() {
         // Permits only the URI host `td`.
         add_critical(ca, encode::NAME_CONSTRAINTS, b"\x30\x08\xa0\x06\x30\x04\x86\x02td");
     });
-    let error = |plan| org.signer().leaf(&plan, &new_key()).err();
-    assert_eq!(error(plan("a")), None);
+    let leaf_error = |plan| org.signer().leaf(&plan, &new_key()).err();
+    assert_eq!(leaf_error(plan("a")), None);
     assert_eq!(
-        error(LeafPlan { usage: Usage::Both, ..plan("a") }),
+        leaf_error(LeafPlan { usage: Usage::Both, ..plan("a") }),
         Some(SignError::Usage { allowed: Usage::Server })
     );
     assert_eq!(
-        error(LeafPlan { uri: Some("spiffe://td/a"), ..plan("a") }),
+        leaf_error(LeafPlan { uri: Some("spiffe://td/a"), ..plan("a") }),
         Some(SignError::UriConstraint)
     );
 }
@@ -219,9 +219,9 @@ fn cross_certificate_keeps_the_roots_identity_and_limits() {
         root.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         root.not_after = date_time_ymd(2030, 1, 1);
     });
-    let (old, signer) = new_root();
+    let (old_root, signer) = new_root();
     let cross = signer.cross_sign(&ca_plan(), &org.root).unwrap();
-    org.import(&[&org.ca, &cross, &old.certificate]).unwrap();
+    org.import(&[&org.ca, &cross, &old_root.certificate]).unwrap();
     let cross = parsed(&cross);
     let root = parsed(&org.root);
     assert!(root.extensions().iter().all(|extension| cross.extensions().contains(extension)));

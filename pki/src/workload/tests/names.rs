@@ -39,13 +39,13 @@ fn names_are_normalized_or_refused() {
 
 #[test]
 fn length_limits_are_exact() {
-    let error = |lengths: &[usize]| {
+    let parse_error = |lengths: &[usize]| {
         let labels: Vec<_> = lengths.iter().map(|length| "a".repeat(*length)).collect();
         DnsName::parse(&labels.join(".")).err()
     };
-    assert_eq!(error(&[63, 63, 63, 61]), None);
-    assert_eq!(error(&[63, 63, 63, 62]), Some(NameError::Length));
-    assert_eq!(error(&[64]), Some(NameError::LabelLength));
+    assert_eq!(parse_error(&[63, 63, 63, 61]), None);
+    assert_eq!(parse_error(&[63, 63, 63, 62]), Some(NameError::Length));
+    assert_eq!(parse_error(&[64]), Some(NameError::LabelLength));
 }
 
 #[test]
@@ -88,12 +88,12 @@ fn globs_and_empty_patterns_are_refused() {
 fn only_valid_spiffe_ids_are_signed() {
     let signer = new_signer();
     let key = new_key();
-    let error = |uri: &str| signer.leaf(&LeafPlan { uri: Some(uri), ..plan("a") }, &key).err();
-    assert_eq!(error("spiffe://td.example/service/Web_1.x"), None);
-    assert_eq!(error("https://td/a"), Some(SignError::Uri));
-    let long = [format!("{}/a", "d".repeat(256)), format!("td/{}", "a".repeat(2_037))];
+    let leaf_error = |uri: &str| signer.leaf(&LeafPlan { uri: Some(uri), ..plan("a") }, &key).err();
+    assert_eq!(leaf_error("spiffe://td.example/service/Web_1.x"), None);
+    assert_eq!(leaf_error("https://td/a"), Some(SignError::Uri));
+    let too_long = [format!("{}/a", "d".repeat(256)), format!("td/{}", "a".repeat(2_037))];
     let invalid = "td /a TD/a td/a/ td//a td/. td/../a td/%61 td:1/a u@td/a td/a?q td/a#f";
-    for rest in invalid.split(' ').chain(long.iter().map(String::as_str)) {
-        assert_eq!(error(&format!("spiffe://{rest}")), Some(SignError::Uri), "{rest}");
+    for rest in invalid.split(' ').chain(too_long.iter().map(String::as_str)) {
+        assert_eq!(leaf_error(&format!("spiffe://{rest}")), Some(SignError::Uri), "{rest}");
     }
 }

@@ -39,14 +39,14 @@ fn generated_keys_match_only_their_own_certificates() {
 #[test]
 fn weak_keys_and_ambiguous_requests_are_refused() {
     let plain = vector!("plain");
-    let described = format!("Subject: a\n\n{plain}\n").replace("CERTIFICATE", "NEW CERTIFICATE");
+    let with_description = format!("Subject: a\n\n{plain}\n").replace("CERTIFICATE", "NEW CERTIFICATE");
     let bytes = CSR_BYTES_MAX + 1;
     for (text, expected) in [
         (vector!("sha384"), None),
         (vector!("p384-sha256"), None),
         (vector!("ed25519"), None),
         (vector!("rsa2048"), None),
-        (&described.replace('\n', "\r\n"), None),
+        (&with_description.replace('\n', "\r\n"), None),
         (vector!("rsa1024"), Some(CsrError::Key)),
         (vector!("secp256k1"), Some(CsrError::Key)),
         (vector!("compressed"), Some(CsrError::Key)),
@@ -66,10 +66,10 @@ fn altered_or_extended_requests_are_refused() {
         let der = pem::blocks(text, request::LABEL).unwrap().remove(0);
         Csr::parse(&der).unwrap();
         assert_eq!(Csr::parse(&[&der[..], &[0]].concat()), Err(CsrError::Malformed));
-        for at in 0..der.len() {
+        for position in 0..der.len() {
             let mut altered = der.clone();
-            altered[at] ^= 1;
-            assert_eq!(Csr::parse(&altered).ok(), None, "byte {at} of {text}");
+            altered[position] ^= 1;
+            assert_eq!(Csr::parse(&altered).ok(), None, "byte {position} of {text}");
         }
     }
 }
@@ -89,9 +89,9 @@ fn requested_names_are_never_dropped_or_repaired() {
     ] {
         assert_eq!(requested("a", vec![name]), Err(expected));
     }
-    let many: Vec<_> = (0..NAMES_MAX).map(|number| dns(&format!("n{number}"))).collect();
-    assert_eq!(requested("n0", many.clone()).unwrap().len(), NAMES_MAX);
-    assert_eq!(requested("a", many), Err(CsrError::TooManyNames));
+    let max_names: Vec<_> = (0..NAMES_MAX).map(|number| dns(&format!("n{number}"))).collect();
+    assert_eq!(requested("n0", max_names.clone()).unwrap().len(), NAMES_MAX);
+    assert_eq!(requested("a", max_names), Err(CsrError::TooManyNames));
 }
 
 #[test]

@@ -9,23 +9,23 @@ fn validity_is_backdated_inclusive_and_within_the_chain() {
     let signer = new_signer();
     let key = new_key();
     let end = NOW + 365 * DAY;
-    let at = |now_secs| signer.leaf(&LeafPlan { now_secs, ..plan("a") }, &key);
+    let issue_at = |now_secs| signer.leaf(&LeafPlan { now_secs, ..plan("a") }, &key);
     for (now, expected) in [
         (NOW + DAY, (NOW + DAY - HOUR, NOW + 2 * DAY - 1, false)),
         (NOW - 60, (NOW - HOUR, NOW + DAY - 61, false)),
         (end - DAY, (end - DAY - HOUR, end - 1, false)),
         (end - 1, (end - 1 - HOUR, end - 1, true)),
     ] {
-        let leaf = at(now).unwrap();
-        let found = Summary::of_pem(&leaf.pem).unwrap();
-        assert_eq!((found.not_before_secs, found.not_after_secs, leaf.is_shortened), expected);
+        let leaf = issue_at(now).unwrap();
+        let summary = Summary::of_pem(&leaf.pem).unwrap();
+        assert_eq!((summary.not_before_secs, summary.not_after_secs, leaf.is_shortened), expected);
         assert_eq!(
-            (found.serial, found.not_after_secs),
+            (summary.serial, summary.not_after_secs),
             (Some(plan("a").serial), leaf.not_after_secs)
         );
     }
     for now in [NOW - HOUR - 1, end] {
-        assert!(!at(now).unwrap_err().is_refusal(), "{now}");
+        assert!(!issue_at(now).unwrap_err().is_refusal(), "{now}");
     }
 }
 
@@ -59,11 +59,11 @@ fn extensions_follow_the_usage_and_subject() {
 fn invalid_plans_and_ca_keys_are_refused() {
     let signer = new_signer();
     let key = new_key();
-    let long = "a".repeat(65);
+    let long_name = "a".repeat(65);
     for (plan, key, expected) in [
         (plan(""), &key, SignError::NameCount { count: 0 }),
         (plan(&"a ".repeat(101)), &key, SignError::NameCount { count: 101 }),
-        (LeafPlan { common_name: Some(&long), ..plan("a") }, &key, SignError::CommonName),
+        (LeafPlan { common_name: Some(&long_name), ..plan("a") }, &key, SignError::CommonName),
         (LeafPlan { common_name: Some("a\0b"), ..plan("a") }, &key, SignError::CommonName),
         (plan("a"), &signer.chain.cas()[0].key, SignError::CaKey),
         (plan("a"), &signer.chain.cas()[1].key, SignError::CaKey),
@@ -83,17 +83,17 @@ fn a_signing_ca_cannot_certify_other_cas() {
 
 #[test]
 fn every_ca_has_a_unique_subject() {
-    let one = new_signer();
-    let other = new_signer();
-    assert!(one.chain.cas().iter().zip(other.chain.cas()).all(|(a, b)| a.subject != b.subject));
+    let first = new_signer();
+    let second = new_signer();
+    assert!(first.chain.cas().iter().zip(second.chain.cas()).all(|(a, b)| a.subject != b.subject));
 }
 
 #[test]
 fn crls_list_reasons_and_never_predate_them() {
     let serial = plan("a").serial;
     let revoked = Reason::ALL.map(|reason| Revocation { serial, at_secs: NOW - 5, reason });
-    let all = vec![None, Some(1), Some(3), Some(4), Some(5)];
-    for (revoked, start, expected) in [(&[][..], NOW - HOUR, Vec::new()), (&revoked, NOW - 5, all)]
+    let all_codes = vec![None, Some(1), Some(3), Some(4), Some(5)];
+    for (revoked, start, expected) in [(&[][..], NOW - HOUR, Vec::new()), (&revoked, NOW - 5, all_codes)]
     {
         let der = new_signer().crl(NOW, u64::MAX, revoked).unwrap().der;
         let list = CertificateRevocationList::from_der(&der).unwrap().1;

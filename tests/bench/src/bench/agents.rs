@@ -49,15 +49,15 @@ pub async fn run_worker(
     mut control: watch::Receiver<WorkerControl>,
     renewed: Arc<std::sync::atomic::AtomicU64>,
 ) -> Result<(), Failure> {
-    let mut own = issue(&addr, &token, &roots, None).await?;
-    let mut done = control.borrow().renewals;
+    let mut identity = issue(&addr, &token, &roots, None).await?;
+    let mut renewals_done = control.borrow().renewals;
     loop {
-        match hold(&addr, &mut own, &mut control, done).await {
+        match hold(&addr, &mut identity, &mut control, renewals_done).await {
             Ok(session) => {
                 // Like a real worker, keep the session open until the new certificate arrives.
-                own = issue(&addr, "", &own.roots, Some(&own)).await?;
+                identity = issue(&addr, "", &identity.roots, Some(&identity)).await?;
                 drop(session);
-                done = control.borrow().renewals;
+                renewals_done = control.borrow().renewals;
                 renewed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             }
             Err(_) => sleep(RETRY).await,
@@ -71,24 +71,24 @@ type Session = (DispatcherClient<Wire>, tonic::Streaming<swarmkit::SessionMessag
 /// Holds a session until the certificate needs to be renewed.
 async fn hold(
     addr: &str,
-    own: &mut Identity,
+    identity: &mut Identity,
     control: &mut watch::Receiver<WorkerControl>,
-    done: u64,
+    renewals_done: u64,
 ) -> Result<Session, Failure> {
     let origin = format!("https://{LEADER}").parse()?;
-    let mut client = DispatcherClient::new(Wire::over(dial(addr, own).await?, &origin).await?);
-    let trust_root = own.roots.clone().into_bytes();
+    let mut client = DispatcherClient::new(Wire::over(dial(addr, identity).await?, &origin).await?);
+    let trust_root = identity.roots.clone().into_bytes();
     let description = swarmkit::NodeDescription {
         hostname: "bench".to_owned(),
         tls_info: Some(swarmkit::NodeTlsInfo { trust_root }),
         coffer_level: 1,
         ..swarmkit::NodeDescription::default()
     };
-    let asked =
+    let request =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
-    let mut messages = client.session(asked).await?.into_inner();
+    let mut messages = client.session(request).await?.into_inner();
     let mut session_id = String::new();
-    let mut beat_at = Instant::now() + Duration::from_secs(3600);
+    let mut next_heartbeat = Instant::now() + Duration::from_secs(3600);
     loop {
         tokio::select! {
             message = messages.message() => {
@@ -96,23 +96,23 @@ async fn hold(
                 session_id = message.session_id;
                 let roots = String::from_utf8(message.root_ca)?;
                 let certificate = message.node.unwrap_or_default().certificate.unwrap_or_default();
-                if roots != own.roots {
-                    own.roots = roots;
-                    beat_at = Instant::now();
+                if roots != identity.roots {
+                    identity.roots = roots;
+                    next_heartbeat = Instant::now();
                 }
-                beat_at = beat_at.min(Instant::now() + Duration::from_secs(5));
+                next_heartbeat = next_heartbeat.min(Instant::now() + Duration::from_secs(5));
                 if certificate.status.unwrap_or_default().state == i32::from(State::Rotate) {
                     return Ok((client, messages));
                 }
             }
-            () = sleep_until(beat_at) => {
-                let coffer_trusts = own.roots.clone().into_bytes();
+            () = sleep_until(next_heartbeat) => {
+                let coffer_trusts = identity.roots.clone().into_bytes();
                 let session_id = session_id.clone();
                 let beat = swarmkit::HeartbeatRequest { session_id, coffer_trusts, ..Default::default() };
                 client.heartbeat(beat).await?;
-                beat_at = Instant::now() + Duration::from_secs(5);
+                next_heartbeat = Instant::now() + Duration::from_secs(5);
             }
-            changed = async { control.wait_for(|wanted| wanted.renewals > done).await.map(drop) } => {
+            changed = async { control.wait_for(|state| state.renewals > renewals_done).await.map(drop) } => {
                 changed?;
                 return Ok((client, messages));
             }
@@ -124,51 +124,51 @@ pub async fn issue(
     addr: &str,
     token: &str,
     roots: &str,
-    own: Option<&Identity>,
+    identity: Option<&Identity>,
 ) -> Result<Identity, Failure> {
-    let fresh = KeyAndCsr::generate(&SystemRandom::new())?;
+    let new_key = KeyAndCsr::generate(&SystemRandom::new())?;
     let anonymous = Identity { chain: String::new(), roots: roots.to_owned(), key: Vec::new() };
     let origin = "https://swarm-ca".parse()?;
-    let stream = dial_as(addr, own.unwrap_or(&anonymous), "swarm-ca").await?;
-    let mut calls = NodeCaClient::new(Wire::over(stream, &origin).await?);
-    let asked = swarmkit::IssueNodeCertificateRequest {
-        csr: fresh.request.clone().into_bytes(),
+    let stream = dial_as(addr, identity.unwrap_or(&anonymous), "swarm-ca").await?;
+    let mut client = NodeCaClient::new(Wire::over(stream, &origin).await?);
+    let request = swarmkit::IssueNodeCertificateRequest {
+        csr: new_key.request.clone().into_bytes(),
         token: token.to_owned(),
         coffer_level: 1,
         ..swarmkit::IssueNodeCertificateRequest::default()
     };
-    let node_id = calls.issue_node_certificate(asked).await?.into_inner().node_id;
-    let asked = swarmkit::NodeCertificateStatusRequest { node_id };
-    let given = calls.node_certificate_status(asked).await?.into_inner().certificate;
-    let chain = String::from_utf8(given.unwrap_or_default().certificate)?;
-    Ok(Identity { chain, roots: roots.to_owned(), key: fresh.key.expose().to_vec() })
+    let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
+    let request = swarmkit::NodeCertificateStatusRequest { node_id };
+    let certificate = client.node_certificate_status(request).await?.into_inner().certificate;
+    let chain = String::from_utf8(certificate.unwrap_or_default().certificate)?;
+    Ok(Identity { chain, roots: roots.to_owned(), key: new_key.key.expose().to_vec() })
 }
 
 pub async fn dial(
     addr: &str,
-    own: &Identity,
+    identity: &Identity,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Failure> {
-    dial_as(addr, own, LEADER).await
+    dial_as(addr, identity, LEADER).await
 }
 
 async fn dial_as(
     addr: &str,
-    own: &Identity,
+    identity: &Identity,
     name: &'static str,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Failure> {
     let mut roots = RootCertStore::empty();
-    for root in pem_to_der(&own.roots)? {
+    for root in pem_to_der(&identity.roots)? {
         roots.add(CertificateDer::from(root))?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots);
-    let mut config = if own.chain.is_empty() {
+    let mut config = if identity.chain.is_empty() {
         config.with_no_client_auth()
     } else {
-        let chain = pem_to_der(&own.chain)?.into_iter().map(CertificateDer::from).collect();
-        config.with_client_auth_cert(chain, PrivatePkcs8KeyDer::from(own.key.clone()).into())?
+        let chain = pem_to_der(&identity.chain)?.into_iter().map(CertificateDer::from).collect();
+        config.with_client_auth_cert(chain, PrivatePkcs8KeyDer::from(identity.key.clone()).into())?
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = TcpStream::connect(addr).await?;

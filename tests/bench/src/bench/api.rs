@@ -29,18 +29,18 @@ pub struct ApiOptions {
 
 /// Measures list latency and the creation rate over gRPC and the Docker API, compared with Swarm.
 pub async fn measure(
-    wanted: &ApiOptions,
+    options: &ApiOptions,
     managers: &[Daemon],
     swarm: &Swarm,
 ) -> Result<Table, Box<dyn Error>> {
     // Measure listing first, before any other secrets exist.
-    let ours = list(&managers[0].socket(), wanted.listed).await?;
-    let theirs = list(&swarm.socket(0), wanted.listed).await?;
-    let secs = Duration::from_secs_f64(wanted.secs);
-    let own = [managers[0].pid()];
-    let idle = swarm.pids();
+    let coffer_us = list(&managers[0].socket(), options.listed).await?;
+    let swarm_us = list(&swarm.socket(0), options.listed).await?;
+    let secs = Duration::from_secs_f64(options.secs);
+    let server_pids = [managers[0].pid()];
+    let idle_pids = swarm.pids();
     let mut rates: [Vec<f64>; 3] = Default::default();
-    for round in 0..wanted.rounds {
+    for round in 0..options.rounds {
         let mut channels = Vec::new();
         for _ in 0..connections(CLIENTS) {
             channels.push(managers[0].connect().await?);
@@ -50,7 +50,7 @@ pub async fn measure(
             Creator::new(channel, format!("g{round}-{number}"), 1, BYTES)
         };
         let clients = (0..CLIENTS).map(client).collect();
-        rates[0].push(load(clients, secs, &own, &idle).await?.per_second);
+        rates[0].push(load(clients, secs, &server_pids, &idle_pids).await?.per_second);
         let sockets = [managers[0].socket(), swarm.socket(0)];
         for (socket, rates) in sockets.iter().zip(&mut rates[1..]) {
             let mut clients = Vec::new();
@@ -58,14 +58,14 @@ pub async fn measure(
                 let name = format!("a{round}-{number}");
                 clients.push(swarm::Creator::at(socket, name, BYTES).await?);
             }
-            rates.push(load(clients, secs, &own, &idle).await?.per_second);
+            rates.push(load(clients, secs, &server_pids, &idle_pids).await?.per_second);
         }
     }
-    let [grpc, api, swarms] = rates;
+    let [grpc, api, swarm_api] = rates;
     let ratio = |a: &[f64], b: &[f64]| median(a.iter().zip(b).map(|(a, b)| a / b));
     let mut table = Table::new(&["measurement", "median", "unit", "ratio"]);
-    let mut row = |what: &str, figure: f64, unit: &str, comparison: Value| {
-        table.row(vec![json!(what), json!(figure), json!(unit), comparison]);
+    let mut row = |label: &str, value: f64, unit: &str, comparison: Value| {
+        table.row(vec![json!(label), json!(value), json!(unit), comparison]);
     };
     row("coffer: create over gRPC", median(grpc.clone()), "secrets/s", Value::Null);
     row(
@@ -76,12 +76,12 @@ pub async fn measure(
     );
     row(
         "swarm: create (ratio of coffer to swarm)",
-        median(swarms.clone()),
+        median(swarm_api.clone()),
         "secrets/s",
-        json!(ratio(&api, &swarms)),
+        json!(ratio(&api, &swarm_api)),
     );
-    row("coffer: list all secrets (speedup over swarm)", ours / 1e3, "ms", json!(theirs / ours));
-    row("swarm: list all secrets", theirs / 1e3, "ms", Value::Null);
+    row("coffer: list all secrets (speedup over swarm)", coffer_us / 1e3, "ms", json!(swarm_us / coffer_us));
+    row("swarm: list all secrets", swarm_us / 1e3, "ms", Value::Null);
     Ok(table)
 }
 
@@ -96,9 +96,9 @@ async fn list(socket: &Path, count: usize) -> Result<f64, Box<dyn Error>> {
     let path = "/secrets?filters=%7B%22label%22%3A%7B%22listed%22%3Atrue%7D%7D";
     let mut latencies = Latencies::default();
     for _ in 0..LIST_REQUESTS {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let listed = engine.call("GET", path, "").await?;
-        latencies.push(asked.elapsed());
+        latencies.push(sent_at.elapsed());
         assert_eq!(listed.as_array().map(Vec::len), Some(count), "all secrets should be listed");
     }
     let [median] = latencies.percentiles([0.5]);

@@ -44,13 +44,13 @@ pub struct ApplyTimings {
 pub fn measure(objects: usize, size: usize) -> Result<ApplyTimings, Box<dyn Error>> {
     let mut state = State::default();
     state.apply(1, command(cluster()));
-    let mut next = CommandGenerator { number: 0, random: 1, size };
+    let mut generator = CommandGenerator { number: 0, random: 1, size };
     for _ in 0..objects {
-        next.apply(&mut state)?;
+        generator.apply(&mut state)?;
     }
-    let alone = next.timed(&mut state, 0)?;
-    let published = next.timed(&mut state, BATCH)?;
-    let pause = next.longest_pause(&mut state)?;
+    let alone = generator.timed(&mut state, 0)?;
+    let published = generator.timed(&mut state, BATCH)?;
+    let pause = generator.longest_pause(&mut state)?;
     Ok(ApplyTimings { alone, published, pause })
 }
 
@@ -105,10 +105,10 @@ impl CommandGenerator {
         for _ in 0..SNAPSHOTS {
             let command = self.create()?;
             let start = Instant::now();
-            let held = state.clone();
+            let snapshot = state.clone();
             std::hint::black_box(state.apply(state.index() + 1, command));
             longest = longest.max(start.elapsed());
-            drop(held);
+            drop(snapshot);
         }
         Ok(longest)
     }
@@ -117,17 +117,17 @@ impl CommandGenerator {
     /// refreshes it every `batch` entries.
     fn timed(&mut self, state: &mut State, batch: usize) -> Result<Duration, Box<dyn Error>> {
         let commands: Vec<_> = (0..TIMED).map(|_| self.create()).collect::<Result<_, _>>()?;
-        let mut held = None;
+        let mut view = None;
         let start = Instant::now();
         for (number, command) in commands.into_iter().enumerate() {
             if batch != 0 && number % batch == 0 {
-                held = Some(state.clone());
+                view = Some(state.clone());
             }
             std::hint::black_box(state.apply(state.index() + 1, command));
         }
-        let took = start.elapsed();
-        drop(held);
-        Ok(took.div_f64(TIMED as f64))
+        let elapsed = start.elapsed();
+        drop(view);
+        Ok(elapsed.div_f64(TIMED as f64))
     }
 }
 
@@ -140,8 +140,8 @@ fn sealed(size: usize) -> Sealed {
 }
 
 fn cluster() -> Action {
-    let at = Timestamp::default();
-    let meta = Meta { version_index: 0, created_at: at, updated_at: at };
+    let time = Timestamp::default();
+    let meta = Meta { version_index: 0, created_at: time, updated_at: time };
     let cluster = Cluster {
         id: ClusterId::from_entropy([1; 17]),
         meta,

@@ -61,8 +61,8 @@ fn make_private(path: &Path) -> io::Result<()> {
 
 /// Returns the path of a binary in the same directory as this one, where cargo puts it.
 pub fn sibling(name: &str) -> PathBuf {
-    let own = std::env::current_exe().unwrap_or_default();
-    own.with_file_name(name)
+    let current_exe = std::env::current_exe().unwrap_or_default();
+    current_exe.with_file_name(name)
 }
 
 /// The audit log size limit, which is large enough to keep all records from one run.
@@ -109,8 +109,8 @@ impl Daemon {
     /// Starts a cluster of `count` managers. The first is the leader.
     pub async fn cluster(program: &Path, parent: &Path, count: u16) -> io::Result<Vec<Self>> {
         let mut managers = vec![Self::init(program, parent).await?];
-        let mut first = SwarmClient::new(managers[0].connect().await?);
-        let tokens = first.join_tokens(JoinTokensRequest {}).await.map_err(io::Error::other)?;
+        let mut leader_client = SwarmClient::new(managers[0].connect().await?);
+        let tokens = leader_client.join_tokens(JoinTokensRequest {}).await.map_err(io::Error::other)?;
         let token = tokens.into_inner().manager;
         for number in 1..count {
             let daemon = Self::start(program, parent, number)?;
@@ -200,11 +200,11 @@ impl Daemon {
     /// Opens a connection, waiting until the daemon is ready.
     pub async fn connect(&self) -> io::Result<Wire> {
         let path = self.socket();
-        let asked = Instant::now();
+        let started = Instant::now();
         loop {
             match channel(&path).await {
                 Ok(channel) => return Ok(channel),
-                Err(error) if asked.elapsed() > STARTUP_TIMEOUT => return Err(error),
+                Err(error) if started.elapsed() > STARTUP_TIMEOUT => return Err(error),
                 Err(_) => tokio::time::sleep(Duration::from_millis(2)).await,
             }
         }
@@ -215,13 +215,13 @@ impl Daemon {
         let path = self.socket();
         // Connect from a thread with the user's ID, which is what the daemon sees. The thread keeps
         // root's capabilities to bypass the socket's permissions.
-        let connecting = std::thread::spawn(move || {
-            let roots = capabilities(None)?;
+        let thread = std::thread::spawn(move || {
+            let root_caps = capabilities(None)?;
             set_thread_res_uid(Uid::ROOT, Uid::from_raw(uid), Uid::ROOT)?;
-            set_capabilities(None, roots)?;
+            set_capabilities(None, root_caps)?;
             std::os::unix::net::UnixStream::connect(path)
         });
-        let stream = connecting.join().expect("the connecting thread should not panic")?;
+        let stream = thread.join().expect("the connecting thread should not panic")?;
         stream.set_nonblocking(true)?;
         Wire::over(UnixStream::from_std(stream)?, &Uri::from_static("http://coffer.sock")).await
     }

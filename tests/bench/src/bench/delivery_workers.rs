@@ -20,11 +20,11 @@ pub async fn run_worker(
     token: String,
     roots: String,
     number: usize,
-    seen: mpsc::UnboundedSender<(usize, Observation)>,
+    observations: mpsc::UnboundedSender<(usize, Observation)>,
 ) -> Result<(), Failure> {
-    let own = issue(&addr, &token, &roots, None).await?;
+    let identity = issue(&addr, &token, &roots, None).await?;
     let origin = format!("https://{LEADER}").parse()?;
-    let mut client = DispatcherClient::new(Wire::over(dial(&addr, &own).await?, &origin).await?);
+    let mut client = DispatcherClient::new(Wire::over(dial(&addr, &identity).await?, &origin).await?);
     let trust_root = roots.into_bytes();
     let description = swarmkit::NodeDescription {
         hostname: "bench".to_owned(),
@@ -32,26 +32,26 @@ pub async fn run_worker(
         coffer_level: 6,
         ..swarmkit::NodeDescription::default()
     };
-    let asked =
+    let request =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
-    let mut messages = client.session(asked).await?.into_inner();
+    let mut messages = client.session(request).await?.into_inner();
     let session_id =
         messages.message().await?.ok_or("the manager did not open a session")?.session_id;
-    let asked = swarmkit::AssignmentsRequest { session_id: session_id.clone() };
-    let mut assigned = client.assignments(asked).await?.into_inner();
-    let mut beat_at = Instant::now() + Duration::from_secs(5);
+    let request = swarmkit::AssignmentsRequest { session_id: session_id.clone() };
+    let mut assignments = client.assignments(request).await?.into_inner();
+    let mut next_heartbeat = Instant::now() + Duration::from_secs(5);
     loop {
         tokio::select! {
-            message = assigned.message() => {
+            message = assignments.message() => {
                 let message = message?.ok_or("the session ended")?;
-                let at = now_ns();
+                let arrived_ns = now_ns();
                 let mut updates = Vec::new();
                 for change in message.changes {
                     match change.assignment.and_then(|assignment| assignment.item) {
                         // A secret without a spec is being removed, so it has no value to report.
                         Some(Item::Secret(value)) => {
                             let Some(swarmkit::SecretSpec { data, .. }) = value.spec else { continue };
-                            seen.send((number, (String::from_utf8(data)?.parse()?, at))).ok();
+                            observations.send((number, (String::from_utf8(data)?.parse()?, arrived_ns))).ok();
                         }
                         Some(Item::Task(task)) => updates.push(runs(&task)),
                         Some(Item::Config(_)) | None => {}
@@ -61,10 +61,10 @@ pub async fn run_worker(
                 client.update_task_status(swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None }).await?;
             }
             message = messages.message() => drop(message?.ok_or("the session ended")?),
-            () = sleep_until(beat_at) => {
+            () = sleep_until(next_heartbeat) => {
                 let beat = swarmkit::HeartbeatRequest { session_id: session_id.clone(), ..Default::default() };
                 client.heartbeat(beat).await?;
-                beat_at = Instant::now() + Duration::from_secs(5);
+                next_heartbeat = Instant::now() + Duration::from_secs(5);
             }
         }
     }

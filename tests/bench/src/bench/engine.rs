@@ -17,8 +17,8 @@ pub struct Engine {
     headers: String,
 }
 
-fn invalid_response(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the engine's response has no valid {what}"))
+fn invalid_response(part: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the engine's response has no valid {part}"))
 }
 
 impl Engine {
@@ -46,13 +46,13 @@ impl Engine {
         &mut self,
         method: &str,
         path: &str,
-        kind: &str,
+        content_type: &str,
         body: &[u8],
     ) -> io::Result<Value> {
         let length = body.len();
         let Self { prefix, headers, .. } = &self;
         let head = format!(
-            "{method} {prefix}{path} HTTP/1.1\r\nHost: docker\r\n{headers}Content-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
+            "{method} {prefix}{path} HTTP/1.1\r\nHost: docker\r\n{headers}Content-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n"
         );
         self.stream.write_all(head.as_bytes()).await?;
         self.stream.write_all(body).await?;
@@ -74,8 +74,8 @@ impl Engine {
     }
 
     async fn response(&mut self) -> io::Result<(u16, Vec<u8>)> {
-        let first = self.line().await?;
-        let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
+        let status_line = self.line().await?;
+        let status = status_line.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| invalid_response("status"))?;
         let mut length = 0;
         let mut is_chunked = false;

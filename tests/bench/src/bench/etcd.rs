@@ -71,15 +71,15 @@ impl Etcd {
             let child = etcd.command(number, count).spawn()?;
             etcd.children.push(child);
         }
-        let asked = Instant::now();
+        let started = Instant::now();
         loop {
-            let ready = match etcd.connect().await {
+            let probe = match etcd.connect().await {
                 Ok(channel) => Putter::new(channel, "ready".to_owned(), 1).put().await,
                 Err(error) => Err(Status::unavailable(error.to_string())),
             };
-            match ready {
+            match probe {
                 Ok(()) => break,
-                Err(status) if asked.elapsed() > STARTUP_TIMEOUT => {
+                Err(status) if started.elapsed() > STARTUP_TIMEOUT => {
                     return Err(io::Error::other(status));
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -96,9 +96,9 @@ impl Etcd {
             option.push(value);
             option
         };
-        let own = url(CLIENT_PORT, number);
-        let peer = url(PEER_PORT, number);
-        let all: Vec<_> = (0..count).map(|n| format!("n{n}={}", url(PEER_PORT, n))).collect();
+        let client_url = url(CLIENT_PORT, number);
+        let peer_url = url(PEER_PORT, number);
+        let members: Vec<_> = (0..count).map(|n| format!("n{n}={}", url(PEER_PORT, n))).collect();
         let mut command = Command::new(&self.program);
         command
             .arg(option("data-dir", &home.join(format!("data-{number}"))))
@@ -110,11 +110,11 @@ impl Etcd {
             .args(["--peer-client-cert-auth", "--initial-cluster-state=new"])
             .arg(format!("--name=n{number}"))
             .arg("--initial-cluster-token=bench")
-            .arg(format!("--listen-client-urls={own}"))
-            .arg(format!("--advertise-client-urls={own}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={}", all.join(",")))
+            .arg(format!("--listen-client-urls={client_url}"))
+            .arg(format!("--advertise-client-urls={client_url}"))
+            .arg(format!("--listen-peer-urls={peer_url}"))
+            .arg(format!("--initial-advertise-peer-urls={peer_url}"))
+            .arg(format!("--initial-cluster={}", members.join(",")))
             .args(["--quota-backend-bytes=8589934592", "--snapshot-count=100000"])
             .args(["--logger=zap", "--log-level=error"])
             .stdin(Stdio::null())

@@ -57,11 +57,11 @@ pub trait FailoverCluster {
 
 /// Waits for a leader and returns its index.
 pub async fn leader(nodes: &impl FailoverCluster) -> io::Result<usize> {
-    let asked = Instant::now();
+    let started = Instant::now();
     loop {
         match nodes.leader().await {
-            Err(_) if asked.elapsed() < LEADER_TIMEOUT => tokio::time::sleep(PAUSE).await,
-            found => return found,
+            Err(_) if started.elapsed() < LEADER_TIMEOUT => tokio::time::sleep(PAUSE).await,
+            result => return result,
         }
     }
 }
@@ -74,12 +74,12 @@ impl FailoverCluster for Vec<Daemon> {
     async fn leader(&self) -> io::Result<usize> {
         let mut nodes = NodesClient::new(self[0].connect().await?);
         let list = nodes.list(ListNodesRequest {}).await.map_err(io::Error::other)?.into_inner();
-        let leads =
-            |node: &&coffer_proto::v1::Node| node.manager.as_ref().is_some_and(|m| m.leader);
-        let addr = list.nodes.iter().find(leads).and_then(|node| node.manager.as_ref());
+        let is_leader =
+            |node: &&coffer_proto::v1::Node| node.manager.as_ref().is_some_and(|manager| manager.leader);
+        let addr = list.nodes.iter().find(is_leader).and_then(|node| node.manager.as_ref());
         let addr = addr.map(|manager| manager.addr.clone()).unwrap_or_default();
-        let found = self.iter().position(|daemon| daemon.addr() == addr);
-        found.ok_or_else(|| io::Error::other("the cluster has no leader"))
+        let index = self.iter().position(|daemon| daemon.addr() == addr);
+        index.ok_or_else(|| io::Error::other("the cluster has no leader"))
     }
 
     async fn connect(&self, node: usize) -> io::Result<Wire> {

@@ -22,21 +22,21 @@ impl Latencies {
     }
 
     /// Returns the latencies at the given quantiles (0 to 1), in microseconds.
-    pub fn percentiles<const N: usize>(&mut self, shares: [f64; N]) -> [f64; N] {
+    pub fn percentiles<const N: usize>(&mut self, quantiles: [f64; N]) -> [f64; N] {
         self.0.sort_unstable();
         let last = self.0.len().saturating_sub(1);
-        shares.map(|share| {
-            let place = (share * last as f64).round() as usize;
-            self.0.get(place).map_or(0.0, |latency| latency.as_secs_f64() * 1e6)
+        quantiles.map(|quantile| {
+            let index = (quantile * last as f64).round() as usize;
+            self.0.get(index).map_or(0.0, |latency| latency.as_secs_f64() * 1e6)
         })
     }
 }
 
 /// Returns the median, or 0 if there are no values.
-pub fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.into_iter().collect();
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().unwrap_or(0.0)
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
 /// A results table, printed as text or as one JSON object per row.
@@ -68,22 +68,22 @@ impl Table {
         let head = self.headings.iter().map(|heading| (*heading).to_owned()).collect();
         let body = self.rows.iter().map(|row| row.iter().map(shown).collect());
         let lines: Vec<Vec<String>> = std::iter::once(head).chain(body).collect();
-        let wide = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
-        let widths: Vec<usize> = (0..self.headings.len()).map(wide).collect();
+        let column_width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
+        let widths: Vec<usize> = (0..self.headings.len()).map(column_width).collect();
         for line in &lines {
             let cells = line
                 .iter()
                 .zip(&widths)
                 .enumerate()
-                .map(|(place, (cell, width))| aligned(cell, *width, place == 0));
+                .map(|(column, (cell, width))| aligned(cell, *width, column == 0));
             println!("{}", cells.collect::<Vec<_>>().join("  "));
         }
     }
 }
 
 /// Pads a cell. The first column is left-aligned, and numbers are right-aligned.
-fn aligned(cell: &str, width: usize, left: bool) -> String {
-    if left { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
+fn aligned(cell: &str, width: usize, align_left: bool) -> String {
+    if align_left { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
 }
 
 /// Formats a cell, showing decimals only for small fractional numbers.
@@ -92,10 +92,10 @@ fn shown(cell: &Value) -> String {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
         other => match other.as_f64() {
-            Some(figure) if figure.abs() >= 100.0 || figure.fract() == 0.0 => {
-                format!("{figure:.0}")
+            Some(number) if number.abs() >= 100.0 || number.fract() == 0.0 => {
+                format!("{number:.0}")
             }
-            Some(figure) => format!("{figure:.2}"),
+            Some(number) => format!("{number:.2}"),
             None => other.to_string(),
         },
     }

@@ -56,19 +56,19 @@ impl PlainTlsServer {
             let plan = LeafPlan { cluster: CLUSTER, node, role, now_secs, lifetime_secs, serial };
             Ok((issue_leaf(&plan, &public, &root, &root_key)?, key))
         };
-        let (server, server_key) = leaf(NODES[0], Role::Manager)?;
-        let (own, own_key) = leaf(NODES[1], Role::Worker)?;
+        let (server_cert, server_key) = leaf(NODES[0], Role::Manager)?;
+        let (client_cert, client_key) = leaf(NODES[1], Role::Worker)?;
         let file = dir.join(format!("coffer-bench-{}-bare", std::process::id()));
         let key = server_key.expose();
-        std::fs::write(&file, [root.as_bytes(), server.as_bytes(), b"\0", key].concat())?;
+        std::fs::write(&file, [root.as_bytes(), server_cert.as_bytes(), b"\0", key].concat())?;
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("--bare").arg(&file).stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let mut addr = String::new();
-        let out = child.stdout.take().ok_or("cannot read the TLS server's output")?;
-        io::BufReader::new(out).read_line(&mut addr)?;
+        let stdout = child.stdout.take().ok_or("cannot read the TLS server's output")?;
+        io::BufReader::new(stdout).read_line(&mut addr)?;
         std::fs::remove_file(&file)?;
-        let client = Client::new(der(&root)?, Some((der(&own)?, own_key)))?;
+        let client = Client::new(der(&root)?, Some((der(&client_cert)?, client_key)))?;
         Ok(Self { child, addr: addr.trim().to_owned(), client })
     }
 }
@@ -91,17 +91,17 @@ pub async fn serve(file: &Path) -> Result<(), Failure> {
     let split =
         bytes.iter().position(|byte| *byte == 0).ok_or("the key file contains no private key")?;
     let mut chain = pem_to_der(std::str::from_utf8(&bytes[..split])?)?.into_iter();
-    let [root, own] = [chain.next(), chain.next()].map(Option::unwrap_or_default);
+    let [root, certificate] = [chain.next(), chain.next()].map(Option::unwrap_or_default);
     let mut roots = RootCertStore::empty();
     roots.add(root.into())?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let clients =
+    let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build()?;
     let key = PrivatePkcs8KeyDer::from(bytes[split + 1..].to_vec());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(vec![own.into()], key.into())?;
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(vec![certificate.into()], key.into())?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -127,15 +127,15 @@ pub async fn count(
     client: &Client,
     addr: String,
     clients: usize,
-    time: Duration,
+    duration: Duration,
 ) -> Result<f64, Failure> {
-    let end = Instant::now() + time;
+    let end = Instant::now() + duration;
     let mut tasks = JoinSet::new();
     for _ in 0..clients {
         let client = client.clone();
         let addr = addr.clone();
         tasks.spawn(async move {
-            let mut done = 0_u32;
+            let mut count = 0_u32;
             while Instant::now() < end {
                 let mut stream = client.dial(&addr).await?;
                 stream.write_all(PREFACE).await?;
@@ -143,14 +143,14 @@ pub async fn count(
                 if bytes_read == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
-                done += 1;
+                count += 1;
             }
-            Ok(done)
+            Ok(count)
         });
     }
-    let mut all = 0.0;
-    while let Some(done) = tasks.join_next().await {
-        all += f64::from(done??);
+    let mut total = 0.0;
+    while let Some(count) = tasks.join_next().await {
+        total += f64::from(count??);
     }
-    Ok(all)
+    Ok(total)
 }

@@ -75,24 +75,24 @@ pub async fn load<C: Client>(
 ) -> Result<Measurement, Status> {
     let from = Instant::now() + WARM_UP;
     let until = from + secs;
-    let asking: Vec<_> =
+    let tasks: Vec<_> =
         clients.into_iter().map(|client| tokio::spawn(ask(client, from, until))).collect();
     tokio::time::sleep_until(from.into()).await;
     let pids: Vec<u32> = server.iter().chain(idle).copied().collect();
     let meter = Meter::start(&pids);
     tokio::time::sleep_until(until.into()).await;
-    let used = meter.used();
+    let usage = meter.used();
     let mut latencies = Latencies::default();
-    for asked in asking {
-        latencies.merge(asked.await.expect("the client task should not panic")?);
+    for task in tasks {
+        latencies.merge(task.await.expect("the client task should not panic")?);
     }
     let count = latencies.count() as f64;
     Ok(Measurement {
         per_second: count / secs.as_secs_f64(),
         latencies: latencies.percentiles([0.5, 0.99]),
-        server_us: used.servers[..server.len()].iter().sum::<Duration>().as_secs_f64() * 1e6
+        server_us: usage.servers[..server.len()].iter().sum::<Duration>().as_secs_f64() * 1e6
             / count.max(1.0),
-        other_cpu: used.other_cpu,
+        other_cpu: usage.other_cpu,
     })
 }
 
@@ -100,14 +100,14 @@ pub async fn load<C: Client>(
 async fn ask<C: Client>(mut client: C, from: Instant, until: Instant) -> Result<Latencies, Status> {
     let mut latencies = Latencies::default();
     loop {
-        let asked = Instant::now();
-        if asked >= until {
+        let sent_at = Instant::now();
+        if sent_at >= until {
             return Ok(latencies);
         }
         client.ask().await?;
-        let answered = Instant::now();
-        if answered >= from && answered < until {
-            latencies.push(answered - asked);
+        let received_at = Instant::now();
+        if received_at >= from && received_at < until {
+            latencies.push(received_at - sent_at);
         }
     }
 }

@@ -17,15 +17,15 @@ fn ticks_of(process: &str) -> u64 {
     // The name in parentheses can contain anything, so count fields from after it.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let fields: Vec<&str> = fields.split_whitespace().collect();
-    let field = |place: usize| fields.get(place).and_then(|text| text.parse::<u64>().ok());
+    let field = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
     field(11).unwrap_or(0) + field(12).unwrap_or(0)
 }
 
 /// Returns the busy and total ticks across all CPUs.
 fn machine_ticks() -> (u64, u64) {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let first = stat.lines().next().unwrap_or_default();
-    let fields: Vec<u64> = first.split_whitespace().filter_map(|text| text.parse().ok()).collect();
+    let first_line = stat.lines().next().unwrap_or_default();
+    let fields: Vec<u64> = first_line.split_whitespace().filter_map(|text| text.parse().ok()).collect();
     // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
     // included in the first two.
     let total: u64 = fields.iter().take(8).sum();
@@ -61,18 +61,18 @@ impl Meter {
 
     pub fn used(&self) -> CpuUsage {
         let (busy, total) = machine_ticks();
-        let now = |pid: &u32| ticks_of(&pid.to_string());
+        let current_ticks = |pid: &u32| ticks_of(&pid.to_string());
         let servers: Vec<u64> =
-            self.servers.iter().map(|(pid, then)| now(pid).saturating_sub(*then)).collect();
-        let own = ticks_of("self").saturating_sub(self.own);
-        let ours = own + servers.iter().sum::<u64>();
-        let others = (busy - self.busy).saturating_sub(ours);
-        let tick = 1.0 / rustix::param::clock_ticks_per_second() as f64;
-        let time = |ticks: u64| Duration::from_secs_f64(ticks as f64 * tick);
+            self.servers.iter().map(|(pid, start_ticks)| current_ticks(pid).saturating_sub(*start_ticks)).collect();
+        let client_ticks = ticks_of("self").saturating_sub(self.own);
+        let bench_ticks = client_ticks + servers.iter().sum::<u64>();
+        let other_ticks = (busy - self.busy).saturating_sub(bench_ticks);
+        let tick_secs = 1.0 / rustix::param::clock_ticks_per_second() as f64;
+        let to_duration = |ticks: u64| Duration::from_secs_f64(ticks as f64 * tick_secs);
         CpuUsage {
-            servers: servers.into_iter().map(time).collect(),
-            own: time(own),
-            other_cpu: others as f64 / (total - self.total).max(1) as f64,
+            servers: servers.into_iter().map(to_duration).collect(),
+            own: to_duration(client_ticks),
+            other_cpu: other_ticks as f64 / (total - self.total).max(1) as f64,
         }
     }
 }

@@ -37,7 +37,7 @@ impl Client {
     /// Creates a client that trusts `root`, with an optional certificate and key.
     pub fn new(
         root: CertificateDer<'static>,
-        own: Option<(CertificateDer<'static>, KeyDocument)>,
+        identity: Option<(CertificateDer<'static>, KeyDocument)>,
     ) -> Result<Self, Failure> {
         let mut roots = RootCertStore::empty();
         roots.add(root)?;
@@ -45,7 +45,7 @@ impl Client {
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots);
-        let mut config = match own {
+        let mut config = match identity {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
                 let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
@@ -90,9 +90,9 @@ pub struct Joined {
 pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> {
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
-    let shown = swarm.inspect(InspectSwarmRequest {}).await?.into_inner();
-    let root = first_of(&shown.root_certificate)?;
-    let stranger = Client::new(root.clone(), None)?;
+    let cluster = swarm.inspect(InspectSwarmRequest {}).await?.into_inner();
+    let root = first_of(&cluster.root_certificate)?;
+    let anonymous = Client::new(root.clone(), None)?;
     let mut nodes = Vec::new();
     let mut joins = Latencies::default();
     for (number, manager) in (0..count).zip(managers.iter().cycle()) {
@@ -100,22 +100,22 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
         let random = SystemRandom::new();
         let key = KeyDocument::generate(&random)?;
         let csr = csr::make(&SigningKey::parse(key.expose(), &random)?)?.into_bytes();
-        let mut calls = stranger.calls(&manager.addr()).await?;
-        let asked = swarmkit::IssueNodeCertificateRequest {
+        let mut ca_client = anonymous.calls(&manager.addr()).await?;
+        let request = swarmkit::IssueNodeCertificateRequest {
             csr,
             token: token.clone(),
             ..swarmkit::IssueNodeCertificateRequest::default()
         };
-        let node_id = calls.issue_node_certificate(asked).await?.into_inner().node_id;
-        let asked = swarmkit::NodeCertificateStatusRequest { node_id };
-        let given = calls.node_certificate_status(asked).await?.into_inner().certificate;
-        let pem = String::from_utf8(given.unwrap_or_default().certificate)?;
+        let node_id = ca_client.issue_node_certificate(request).await?.into_inner().node_id;
+        let request = swarmkit::NodeCertificateStatusRequest { node_id };
+        let certificate = ca_client.node_certificate_status(request).await?.into_inner().certificate;
+        let pem = String::from_utf8(certificate.unwrap_or_default().certificate)?;
         let client = Client::new(root.clone(), Some((first_of(&pem)?, key)))?;
-        let calls = client.calls(&manager.addr()).await?;
+        let ca_client = client.calls(&manager.addr()).await?;
         if number >= managers.len() {
             joins.push(start.elapsed());
         }
-        nodes.push(Node { client, calls, requests: requests()? });
+        nodes.push(Node { client, calls: ca_client, requests: requests()? });
     }
     Ok(Joined { nodes, joins })
 }
@@ -127,43 +127,43 @@ fn first_of(pem: &str) -> Result<CertificateDer<'static>, Failure> {
 
 fn requests() -> Result<Vec<Vec<u8>>, Failure> {
     let random = SystemRandom::new();
-    let one = |_| {
+    let make_csr = |_| {
         let key = KeyDocument::generate(&random)?;
         Ok(csr::make(&SigningKey::parse(key.expose(), &random)?)?.into_bytes())
     };
-    (0..RENEWALS_MAX).map(one).collect()
+    (0..RENEWALS_MAX).map(make_csr).collect()
 }
 
 /// Renews every node's certificate in a loop, changing the key each time. Returns the total number
 /// of renewals. Stops early when a node reaches its limit, so each round needs new nodes.
-pub async fn renew(joined: &Joined, time: Duration) -> Result<usize, Failure> {
-    let end = Instant::now() + time;
-    let is_over = Arc::new(AtomicBool::new(false));
+pub async fn renew(joined: &Joined, duration: Duration) -> Result<usize, Failure> {
+    let end = Instant::now() + duration;
+    let should_stop = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for node in &joined.nodes {
-        let mut calls = node.calls.clone();
+        let mut ca_client = node.calls.clone();
         let requests = node.requests.clone();
-        let is_over = Arc::clone(&is_over);
+        let should_stop = Arc::clone(&should_stop);
         tasks.spawn(async move {
-            let mut done = 0;
+            let mut renewals = 0;
             for csr in &requests {
-                if Instant::now() >= end || is_over.load(Ordering::Relaxed) {
+                if Instant::now() >= end || should_stop.load(Ordering::Relaxed) {
                     break;
                 }
-                let asked = swarmkit::IssueNodeCertificateRequest {
+                let request = swarmkit::IssueNodeCertificateRequest {
                     csr: csr.clone(),
                     ..swarmkit::IssueNodeCertificateRequest::default()
                 };
-                calls.issue_node_certificate(asked).await?;
-                done += 1;
+                ca_client.issue_node_certificate(request).await?;
+                renewals += 1;
             }
-            is_over.store(true, Ordering::Relaxed);
-            Ok::<usize, tonic::Status>(done)
+            should_stop.store(true, Ordering::Relaxed);
+            Ok::<usize, tonic::Status>(renewals)
         });
     }
-    let mut all = 0;
-    while let Some(done) = tasks.join_next().await {
-        all += done??;
+    let mut total = 0;
+    while let Some(renewals) = tasks.join_next().await {
+        total += renewals??;
     }
-    Ok(all)
+    Ok(total)
 }

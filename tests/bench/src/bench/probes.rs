@@ -72,32 +72,32 @@ impl Writers {
         Ok(Instant::now())
     }
 
-    /// Returns the time from `at` to the first write acknowledged by a new leader.
-    pub async fn first_after(&self, at: Instant) -> io::Result<Duration> {
+    /// Returns the time from `start` to the first write acknowledged by a new leader.
+    pub async fn first_after(&self, start: Instant) -> io::Result<Duration> {
         // Acknowledgments that were in flight when the leader was killed may still arrive, so wait
         // for the first one that follows a gap.
-        let mut last = at;
+        let mut last = start;
         loop {
             let ack = self.next().await?;
             if ack.duration_since(last) > Duration::from_millis(50) {
-                return Ok(ack.duration_since(at));
+                return Ok(ack.duration_since(start));
             }
             last = last.max(ack);
-            if last.duration_since(at) > OBSERVATION_WINDOW {
+            if last.duration_since(start) > OBSERVATION_WINDOW {
                 return Ok(Duration::ZERO);
             }
         }
     }
 
-    /// Returns the longest gap between acknowledgments shortly after `at`.
-    pub async fn longest_gap(&self, at: Instant) -> io::Result<Duration> {
-        let mut last = at;
+    /// Returns the longest gap between acknowledgments shortly after `start`.
+    pub async fn longest_gap(&self, start: Instant) -> io::Result<Duration> {
+        let mut last = start;
         let mut longest = Duration::ZERO;
         loop {
             let ack = self.next().await?;
             longest = longest.max(ack.saturating_duration_since(last));
             last = last.max(ack);
-            if last.duration_since(at) > OBSERVATION_WINDOW {
+            if last.duration_since(start) > OBSERVATION_WINDOW {
                 return Ok(longest);
             }
         }
@@ -106,21 +106,21 @@ impl Writers {
 
 /// Waits until each node acknowledges a write and is up to date.
 pub async fn all_serve<O: FailoverCluster>(nodes: &O, round: usize) -> io::Result<()> {
-    let until = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for node in 0..nodes.count() {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let asked = async {
+            let probe = async {
                 let channel = nodes.connect(node).await?;
                 let prefix = format!("s{round}-{node}-{attempt}");
                 let mut writer = nodes.writer(channel.clone(), prefix);
                 writer.write().await.map_err(io::Error::other)?;
                 nodes.read(channel).await.map_err(io::Error::other)
             };
-            match timeout(Duration::from_secs(2), asked).await {
+            match timeout(Duration::from_secs(2), probe).await {
                 Ok(Ok(())) => break,
-                _ if Instant::now() > until => {
+                _ if Instant::now() > deadline => {
                     return Err(io::Error::other(format!(
                         "node {node} is no longer serving requests"
                     )));

@@ -23,17 +23,17 @@ const READS: usize = 400;
 const STALL_THRESHOLD: Duration = Duration::from_millis(1);
 
 /// Runs one of the modes: `opens`, `follow`, `gaps`.
-pub fn run(words: &[String]) -> Result<(), Failure> {
-    let [mode, out] = words else { return Err("expected a mode and a directory".into()) };
+pub fn run(args: &[String]) -> Result<(), Failure> {
+    let [mode, out_dir] = args else { return Err("expected a mode and a directory".into()) };
     let name = format!("{}-{}", rustix::system::uname().nodename().to_string_lossy(), now_ns());
-    let path = PathBuf::from(out).join(name);
+    let path = PathBuf::from(out_dir).join(name);
     let mut out = File::create(&path)?;
     match mode.as_str() {
         "opens" => {
             for threads in [1, 2] {
                 for (secret, size) in SIZES {
-                    let (ours, theirs) = compare(secret, size, threads)?;
-                    writeln!(out, "{size} {threads} {ours} {theirs}")?;
+                    let (secret_ns, tmpfs_ns) = compare(secret, size, threads)?;
+                    writeln!(out, "{size} {threads} {secret_ns} {tmpfs_ns}")?;
                 }
             }
             writeln!(out, "done")?;
@@ -49,20 +49,20 @@ pub fn run(words: &[String]) -> Result<(), Failure> {
 /// Returns the monotonic time, which is comparable across all processes on the host.
 pub fn now_ns() -> u128 {
     let now = clock_gettime(ClockId::Monotonic);
-    let part = |number: i64| u128::try_from(number).unwrap_or_default();
-    part(now.tv_sec) * 1_000_000_000 + part(now.tv_nsec)
+    let widen = |number: i64| u128::try_from(number).unwrap_or_default();
+    widen(now.tv_sec) * 1_000_000_000 + widen(now.tv_nsec)
 }
 
 /// Opens a file, reads it to the end, and closes it.
-fn read(path: &Path, room: &mut [u8]) -> std::io::Result<usize> {
+fn read(path: &Path, buffer: &mut [u8]) -> std::io::Result<usize> {
     let mut file = File::open(path)?;
     let mut length = 0;
     loop {
         // Like a program that knows the file's size, finish with one more read to detect EOF.
-        let part = if length == room.len() { &mut room[..1] } else { &mut room[length..] };
+        let part = if length == buffer.len() { &mut buffer[..1] } else { &mut buffer[length..] };
         match file.read(part)? {
             0 => return Ok(length),
-            read => length += read,
+            count => length += count,
         }
     }
 }
@@ -70,12 +70,12 @@ fn read(path: &Path, room: &mut [u8]) -> std::io::Result<usize> {
 /// Returns the time per read in the fastest round, in nanoseconds, both for a secret and for the
 /// same bytes on a tmpfs.
 fn compare(secret: &str, size: usize, threads: usize) -> Result<(f64, f64), Failure> {
-    let ours = PathBuf::from("/run/secrets").join(secret);
-    let theirs = PathBuf::from("/tmp").join(secret);
-    std::fs::write(&theirs, vec![0xa5; size])?;
+    let secret_path = PathBuf::from("/run/secrets").join(secret);
+    let tmpfs_path = PathBuf::from("/tmp").join(secret);
+    std::fs::write(&tmpfs_path, vec![0xa5; size])?;
     let mut best = [f64::MAX; 2];
     for _ in 0..ROUNDS {
-        for (best, path) in best.iter_mut().zip([&ours, &theirs]) {
+        for (best, path) in best.iter_mut().zip([&secret_path, &tmpfs_path]) {
             *best = best.min(round(path, size, threads)?);
         }
     }
@@ -88,8 +88,8 @@ fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
         let readers: Vec<_> = (0..threads)
             .map(|_| {
                 scope.spawn(|| {
-                    let mut room = vec![0; size];
-                    (0..READS).try_for_each(|_| read(path, &mut room).map(drop))
+                    let mut buffer = vec![0; size];
+                    (0..READS).try_for_each(|_| read(path, &mut buffer).map(drop))
                 })
             })
             .collect();
@@ -103,12 +103,12 @@ fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
 /// Logs the time at which each value is first seen.
 fn follow(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
-    let mut room = vec![0; 100];
+    let mut buffer = vec![0; 100];
     let mut last = Vec::new();
     loop {
-        let length = read(&path, &mut room)?;
-        if room[..length] != last {
-            last = room[..length].to_vec();
+        let length = read(&path, &mut buffer)?;
+        if buffer[..length] != last {
+            last = buffer[..length].to_vec();
             writeln!(out, "{} {}", String::from_utf8_lossy(&last), now_ns())?;
         }
         // Sleep briefly, because three readers share two cores with the system under test.
@@ -119,15 +119,15 @@ fn follow(out: &mut File) -> Result<(), Failure> {
 /// Logs the duration of each stalled read, in microseconds.
 fn gaps(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
-    let mut room = vec![0; 100];
+    let mut buffer = vec![0; 100];
     loop {
         let start = Instant::now();
-        let failed = read(&path, &mut room).err();
-        let took = start.elapsed();
-        if let Some(failed) = failed {
-            writeln!(out, "failed {failed}")?;
-        } else if took > STALL_THRESHOLD {
-            writeln!(out, "{}", took.as_micros())?;
+        let error = read(&path, &mut buffer).err();
+        let elapsed = start.elapsed();
+        if let Some(error) = error {
+            writeln!(out, "failed {error}")?;
+        } else if elapsed > STALL_THRESHOLD {
+            writeln!(out, "{}", elapsed.as_micros())?;
         }
     }
 }

@@ -24,8 +24,8 @@ pub const SETTLE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs as the task, and logs the time at which each certificate is first seen.
-pub fn follow(out: &Path) -> Result<(), Failure> {
-    let mut log = File::create(out.join(now_ns().to_string()))?;
+pub fn follow(out_dir: &Path) -> Result<(), Failure> {
+    let mut log = File::create(out_dir.join(now_ns().to_string()))?;
     let mut last = Vec::new();
     loop {
         let certificate = fs::read("/run/secrets/web/cert.pem")?;
@@ -46,16 +46,16 @@ pub async fn measure(
 ) -> Result<Latencies, Failure> {
     let scratch = Scratch::new(dir, "renewals")?;
     let program = scratch.path().join("task");
-    let out = scratch.path().join("out");
+    let out_dir = scratch.path().join("out");
     fs::copy(std::env::current_exe()?, &program)?;
-    fs::create_dir(&out)?;
-    for (path, mode) in [(scratch.path(), 0o755), (&program, 0o755), (&out, 0o777)] {
+    fs::create_dir(&out_dir)?;
+    for (path, mode) in [(scratch.path(), 0o755), (&program, 0o755), (&out_dir, 0o777)] {
         fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     }
     let service = format!("web-{}", grant.per);
     let spec = ServiceSpec {
         name: service.clone(),
-        command: vec![program.display().to_string(), format!("--follow={}", out.display())],
+        command: vec![program.display().to_string(), format!("--follow={}", out_dir.display())],
         certificates: vec![CertificateGrant { target: "web".into(), key_mode: 0o400, ..grant }],
         is_global: true,
         ..ServiceSpec::default()
@@ -66,13 +66,13 @@ pub async fn measure(
     services
         .create_service(CreateServiceRequest { spec: Some(spec), ..Default::default() })
         .await?;
-    last_switch_ns(&out, managers.len(), 0).await?;
+    last_switch_ns(&out_dir, managers.len(), 0).await?;
     sleep(SETTLE).await;
     let mut latencies = Latencies::default();
     for _ in 0..count {
         let start_ns = now_ns();
         certs.renew(RenewCertsRequest { service: service.clone() }).await?;
-        let end_ns = last_switch_ns(&out, managers.len(), start_ns).await?;
+        let end_ns = last_switch_ns(&out_dir, managers.len(), start_ns).await?;
         latencies.push(Duration::from_nanos((end_ns - start_ns).try_into()?));
     }
     services.remove(RemoveServiceRequest { reference: service, ..Default::default() }).await?;
@@ -80,13 +80,13 @@ pub async fn measure(
 }
 
 /// Waits until every task has seen a new value since `start_ns`, and returns the last time.
-pub async fn last_switch_ns(out: &Path, tasks: usize, start_ns: u128) -> Result<u128, Failure> {
+pub async fn last_switch_ns(out_dir: &Path, tasks: usize, start_ns: u128) -> Result<u128, Failure> {
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        let logs = fs::read_dir(out)?.flatten().flat_map(|file| fs::read_to_string(file.path()));
+        let logs = fs::read_dir(out_dir)?.flatten().flat_map(|file| fs::read_to_string(file.path()));
         let times = logs.filter_map(|log| log.lines().last()?.rsplit(' ').next()?.parse().ok());
-        let times: Vec<u128> = times.filter(|at_ns| *at_ns > start_ns).collect();
+        let times: Vec<u128> = times.filter(|time_ns| *time_ns > start_ns).collect();
         if times.len() == tasks {
             return Ok(times.into_iter().fold(start_ns, u128::max));
         }

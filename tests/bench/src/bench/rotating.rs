@@ -30,11 +30,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A script that logs each new value it sees.
 const READER: &str = "while :; do read now < /run/secrets/db-password; [ \"$now\" = \"$old\" ] || echo \"$now\" >> \"$0/$$-$(cat /proc/sys/kernel/random/uuid)\"; old=$now; done";
 
-async fn until(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Failure> {
+async fn until(description: &str, mut condition: impl FnMut() -> bool) -> Result<(), Failure> {
     let start = Instant::now();
     while !condition() {
         if start.elapsed() > TIMEOUT {
-            return Err(format!("timed out waiting until {what}").into());
+            return Err(format!("timed out waiting until {description}").into());
         }
         sleep(Duration::from_micros(200)).await;
     }
@@ -43,8 +43,8 @@ async fn until(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Fa
 
 /// Measures `rounds` rotations in Coffer, with long-running command tasks.
 pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Latencies, Failure> {
-    let out = Scratch::new(dir, "seen")?;
-    fs::set_permissions(out.path(), fs::Permissions::from_mode(0o777))?;
+    let scratch = Scratch::new(dir, "seen")?;
+    fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o777))?;
     let wire = managers[0].connect().await?;
     let mut secrets = SecretsClient::new(wire.clone());
     let spec = Some(SecretSpec { name: NAME.to_owned(), ..SecretSpec::default() });
@@ -55,22 +55,22 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
     let target = NAME.to_owned();
     let version = "current".to_owned();
     let grant = Grant { secret, name, target, version, mode: 0o444, ..Default::default() };
-    let folder = out.path().display().to_string();
+    let out_dir = scratch.path().display().to_string();
     let spec = ServiceSpec {
         name: "reader".to_owned(),
-        command: ["sh", "-c", READER, &folder].map(str::to_owned).to_vec(),
+        command: ["sh", "-c", READER, &out_dir].map(str::to_owned).to_vec(),
         grants: vec![grant],
         is_global: true,
         ..ServiceSpec::default()
     };
     let request = CreateServiceRequest { spec: Some(spec), ..CreateServiceRequest::default() };
     ServicesClient::new(wire).create_service(request).await?;
-    let seen = |value: &str| {
-        let files = fs::read_dir(out.path()).into_iter().flatten().flatten();
+    let count_readers = |value: &str| {
+        let files = fs::read_dir(scratch.path()).into_iter().flatten().flatten();
         let texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
         texts.filter(|text| text.lines().any(|line| line == value)).count()
     };
-    until("all tasks have read the secret", || seen("v0") == managers.len()).await?;
+    until("all tasks have read the secret", || count_readers("v0") == managers.len()).await?;
     let mut latencies = Latencies::default();
     for round in 1..=rounds {
         let value = format!("v{round}");
@@ -82,7 +82,7 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
         };
         let request = RotateSecretsRequest { versions: vec![version], ..Default::default() };
         secrets.rotate(request).await?;
-        until("all tasks have read the new value", || seen(&value) == managers.len()).await?;
+        until("all tasks have read the new value", || count_readers(&value) == managers.len()).await?;
         latencies.push(start.elapsed());
     }
     Ok(latencies)
@@ -90,18 +90,18 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
 
 /// Builds a tar archive of an image that contains a shell.
 fn image(engines: &Path, dir: &Path) -> io::Result<Vec<u8>> {
-    let place = Scratch::new(dir, "image")?;
-    let root = place.path().join("root/bin");
+    let scratch = Scratch::new(dir, "image")?;
+    let root = scratch.path().join("root/bin");
     fs::create_dir_all(&root)?;
-    let found = ["bin/busybox", "usr/bin/busybox"].map(|path| engines.join(path));
-    let found = found.iter().find(|path| path.exists()).ok_or(io::ErrorKind::NotFound)?;
-    fs::copy(found, root.join("busybox"))?;
+    let candidates = ["bin/busybox", "usr/bin/busybox"].map(|path| engines.join(path));
+    let busybox = candidates.iter().find(|path| path.exists()).ok_or(io::ErrorKind::NotFound)?;
+    fs::copy(busybox, root.join("busybox"))?;
     for name in ["sh", "sleep"] {
         std::os::unix::fs::symlink("busybox", root.join(name))?;
     }
-    let archive = place.path().join("image.tar");
+    let archive = scratch.path().join("image.tar");
     let mut tar = std::process::Command::new("tar");
-    run(tar.arg("-cf").arg(&archive).arg("-C").arg(place.path().join("root")).arg("."))?;
+    run(tar.arg("-cf").arg(&archive).arg("-C").arg(scratch.path().join("root")).arg("."))?;
     fs::read(archive)
 }
 
@@ -118,13 +118,13 @@ pub async fn theirs(
     for number in 0..nodes {
         swarm.import(u16::try_from(number)?, "box", &image).await?;
     }
-    let secret = async |value: &str| -> Result<Value, Failure> {
+    let create_secret = async |value: &str| -> Result<Value, Failure> {
         // The contents do not matter, so use a fixed value instead of encoding one.
-        let made = json!({"Name": format!("{NAME}-{value}"), "Data": "djAK"});
-        let made = swarm.call(0, "POST", "/secrets/create", made).await?;
+        let body = json!({"Name": format!("{NAME}-{value}"), "Data": "djAK"});
+        let response = swarm.call(0, "POST", "/secrets/create", body).await?;
         let file = json!({"Name": NAME, "UID": "0", "GID": "0", "Mode": 292});
         let name = format!("{NAME}-{value}");
-        Ok(json!([{"File": file, "SecretID": made["ID"], "SecretName": name}]))
+        Ok(json!([{"File": file, "SecretID": response["ID"], "SecretName": name}]))
     };
     let mut spec = json!({
         "Name": "reader",
@@ -132,23 +132,23 @@ pub async fn theirs(
         "UpdateConfig": {"Parallelism": 0},
         "TaskTemplate": {"ContainerSpec": {
             "Image": "box:latest", "Command": ["sleep", "1000000"], "StopSignal": "SIGKILL",
-            "Secrets": secret("0").await?,
+            "Secrets": create_secret("0").await?,
         }},
     });
-    let made = swarm.call(0, "POST", "/services/create", spec.clone()).await?;
-    let id = made["ID"].as_str().ok_or("the engine did not return a service ID")?.to_owned();
-    let running = async |value: &str| -> Result<bool, Failure> {
+    let response = swarm.call(0, "POST", "/services/create", spec.clone()).await?;
+    let id = response["ID"].as_str().ok_or("the engine did not return a service ID")?.to_owned();
+    let all_running = async |value: &str| -> Result<bool, Failure> {
         let tasks = swarm.call(0, "GET", "/tasks", Value::Null).await?;
         let name = json!(format!("{NAME}-{value}"));
-        let runs = |task: &&Value| {
+        let is_running = |task: &&Value| {
             task["Status"]["State"] == "running"
                 && task["Spec"]["ContainerSpec"]["Secrets"][0]["SecretName"] == name
         };
-        Ok(tasks.as_array().into_iter().flatten().filter(runs).count() == nodes)
+        Ok(tasks.as_array().into_iter().flatten().filter(is_running).count() == nodes)
     };
-    let all_run = async |value: &str| -> Result<(), Failure> {
+    let wait_for_tasks = async |value: &str| -> Result<(), Failure> {
         let start = Instant::now();
-        while !running(value).await? {
+        while !all_running(value).await? {
             if start.elapsed() > TIMEOUT {
                 return Err("timed out waiting for the service update".into());
             }
@@ -156,16 +156,16 @@ pub async fn theirs(
         }
         Ok(())
     };
-    all_run("0").await?;
+    wait_for_tasks("0").await?;
     let mut latencies = Latencies::default();
     for round in 1..=rounds {
         let value = round.to_string();
         let start = Instant::now();
-        spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = secret(&value).await?;
-        let known = swarm.call(0, "GET", &format!("/services/{id}"), Value::Null).await?;
-        let path = format!("/services/{id}/update?version={}", known["Version"]["Index"]);
+        spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = create_secret(&value).await?;
+        let service = swarm.call(0, "GET", &format!("/services/{id}"), Value::Null).await?;
+        let path = format!("/services/{id}/update?version={}", service["Version"]["Index"]);
         swarm.call(0, "POST", &path, spec.clone()).await?;
-        all_run(&value).await?;
+        wait_for_tasks(&value).await?;
         latencies.push(start.elapsed());
     }
     Ok(latencies)

@@ -32,8 +32,8 @@ impl Session {
     pub fn generate() -> Result<Self, Box<dyn Error>> {
         let random = SystemRandom::new();
         let key = KeyDocument::generate(&random)?;
-        let issuing = IssueParams { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
-        let chain = pem_to_der(&issuing.session(&SigningKey::parse(key.expose(), &random)?)?)?;
+        let params = IssueParams { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
+        let chain = pem_to_der(&params.session(&SigningKey::parse(key.expose(), &random)?)?)?;
         let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
         let config = ClientConfig::builder()
             .dangerous()
@@ -52,7 +52,7 @@ impl Session {
         let wire = loop {
             match session.connect(&manager.api_addr()).await {
                 Err(_) if start.elapsed() < STARTUP_TIMEOUT => {}
-                connected => break connected?,
+                result => break result?,
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         };

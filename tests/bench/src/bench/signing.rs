@@ -30,14 +30,14 @@ pub struct SigningRates {
     pub bare: f64,
 }
 
-pub fn measure(time: Duration) -> Result<SigningRates, Failure> {
+pub fn measure(duration: Duration) -> Result<SigningRates, Failure> {
     let random = SystemRandom::new();
     let root_document = KeyDocument::generate(&random)?;
     let root_key = SigningKey::parse(root_document.expose(), &random)?;
     let plan = RootPlan { cluster: CLUSTER, generation: 1, now_secs: NOW_SECS, serial: [9; 20] };
     let root = issue_root(&plan, &root_key)?;
-    let own = KeyDocument::generate(&random)?;
-    let request = csr::make(&SigningKey::parse(own.expose(), &random)?)?;
+    let node_key = KeyDocument::generate(&random)?;
+    let request = csr::make(&SigningKey::parse(node_key.expose(), &random)?)?;
     let plan = LeafPlan {
         cluster: CLUSTER,
         node: NODE,
@@ -46,23 +46,23 @@ pub fn measure(time: Duration) -> Result<SigningRates, Failure> {
         lifetime_secs: 90 * 24 * 3_600,
         serial: [5; 20],
     };
-    let certificates = rate(time, || {
+    let certificates = rate(duration, || {
         let public = csr::read(black_box(request.as_bytes()))?;
         black_box(issue_leaf(&plan, &public, &root, &root_key)?);
         Ok(())
     })?;
-    let opened = rate(time, || {
+    let opened = rate(duration, || {
         let public = csr::read(black_box(request.as_bytes()))?;
         let key = SigningKey::parse(root_document.expose(), &random)?;
         black_box(issue_leaf(&plan, &public, &root, &key)?);
         Ok(())
     })?;
-    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, own.expose(), &random)
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, node_key.expose(), &random)
         .map_err(|error| error.to_string())?;
     let message = [7; SIGNED_BYTES];
     let signature = pair.sign(&random, &message).map_err(|error| error.to_string())?;
     let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, pair.public_key().as_ref());
-    let bare = rate(time, || {
+    let bare = rate(duration, || {
         public
             .verify(black_box(&message), signature.as_ref())
             .map_err(|error| error.to_string())?;
@@ -72,12 +72,12 @@ pub fn measure(time: Duration) -> Result<SigningRates, Failure> {
     Ok(SigningRates { certificates, opened, bare })
 }
 
-fn rate(time: Duration, mut once: impl FnMut() -> Result<(), Failure>) -> Result<f64, Failure> {
+fn rate(duration: Duration, mut operation: impl FnMut() -> Result<(), Failure>) -> Result<f64, Failure> {
     let start = Instant::now();
-    let mut done = 0_u32;
-    while start.elapsed() < time {
-        once()?;
-        done += 1;
+    let mut count = 0_u32;
+    while start.elapsed() < duration {
+        operation()?;
+        count += 1;
     }
-    Ok(f64::from(done) / start.elapsed().as_secs_f64())
+    Ok(f64::from(count) / start.elapsed().as_secs_f64())
 }

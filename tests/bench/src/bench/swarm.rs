@@ -104,9 +104,9 @@ impl Swarm {
         std::fs::create_dir(&home)?;
         let log = std::fs::File::create(home.join("log"))?;
         let mut path = OsString::from(programs.join("usr/bin"));
-        for folder in ["usr/sbin", "sbin"] {
+        for dir in ["usr/sbin", "sbin"] {
             path.push(":");
-            path.push(programs.join(folder));
+            path.push(programs.join(dir));
         }
         path.push(":");
         path.push(std::env::var_os("PATH").unwrap_or_default());
@@ -152,19 +152,19 @@ impl Swarm {
         engine.call(method, path, &body).await
     }
 
-    /// Polls `path` until the response satisfies `is_there`.
+    /// Polls `path` until the response satisfies `is_ready`.
     async fn wait_for(
         &self,
         number: u16,
         path: &str,
-        is_there: impl Fn(&Value) -> bool,
+        is_ready: impl Fn(&Value) -> bool,
     ) -> io::Result<()> {
-        let asked = Instant::now();
+        let started = Instant::now();
         loop {
             match self.call(number, "GET", path, Value::Null).await {
-                Ok(answer) if is_there(&answer) => return Ok(()),
-                Err(error) if asked.elapsed() > STARTUP_TIMEOUT => return Err(error),
-                Ok(_) if asked.elapsed() > STARTUP_TIMEOUT => {
+                Ok(response) if is_ready(&response) => return Ok(()),
+                Err(error) if started.elapsed() > STARTUP_TIMEOUT => return Err(error),
+                Ok(_) if started.elapsed() > STARTUP_TIMEOUT => {
                     return Err(io::Error::other(format!("timed out polling {path} on an engine")));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -186,13 +186,13 @@ impl Swarm {
             });
             self.call(number, "POST", "/swarm/join", join).await?;
         }
-        let reachable = |answer: &Value| {
-            let nodes = answer.as_array().map_or(&[][..], Vec::as_slice);
+        let all_reachable = |response: &Value| {
+            let nodes = response.as_array().map_or(&[][..], Vec::as_slice);
             let is_reachable =
                 |node: &&Value| node["ManagerStatus"]["Reachability"] == json!("reachable");
             nodes.iter().filter(is_reachable).count() == usize::from(count)
         };
-        self.wait_for(0, "/nodes", reachable).await
+        self.wait_for(0, "/nodes", all_reachable).await
     }
 
     pub fn pids(&self) -> Vec<u32> {
@@ -218,8 +218,8 @@ impl Creator {
         let name = format!("{}-{}", self.prefix, self.next);
         self.next += 1;
         let body = format!(r#"{{"Name":"{name}","Labels":{{}},"Data":"{}"}}"#, self.data);
-        let made = self.engine.call("POST", "/secrets/create", &body).await;
-        made.map(drop).map_err(|error| Status::unavailable(error.to_string()))
+        let result = self.engine.call("POST", "/secrets/create", &body).await;
+        result.map(drop).map_err(|error| Status::unavailable(error.to_string()))
     }
 }
 
@@ -228,9 +228,9 @@ impl Drop for Swarm {
         for child in &mut self.children {
             kill_process(Pid::from_child(child), Signal::TERM).ok();
         }
-        let asked = Instant::now();
+        let started = Instant::now();
         for child in &mut self.children {
-            while asked.elapsed() < SHUTDOWN_TIMEOUT && matches!(child.try_wait(), Ok(None)) {
+            while started.elapsed() < SHUTDOWN_TIMEOUT && matches!(child.try_wait(), Ok(None)) {
                 std::thread::sleep(Duration::from_millis(20));
             }
             kill_process(Pid::from_child(child), Signal::KILL).ok();

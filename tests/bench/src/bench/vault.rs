@@ -110,13 +110,13 @@ impl OpenBaoCluster {
         let home = self.scratch.path().join(port.to_string());
         let addr = format!("127.0.0.1:{port}");
         fs::create_dir(&home)?;
-        let first = PORTS[0];
+        let first_port = PORTS[0];
         let cluster_port = port + 1;
         let config = format!(
             r#"storage "raft" {{
                 path = "."
                 retry_join {{
-                    leader_api_addr = "https://127.0.0.1:{first}"
+                    leader_api_addr = "https://127.0.0.1:{first_port}"
                     leader_ca_cert_file = "../cert.pem"
                 }}
             }}

@@ -59,9 +59,9 @@ impl tower::Service<Request<Body>> for Wire {
         parts.uri = Uri::from_parts(uri).expect("a scheme, authority and path form a valid URI");
         let sent = self.sender.send_request(Request::from_parts(parts, ()), false);
         Box::pin(async move {
-            let (answer, stream) = sent?;
+            let (response, stream) = sent?;
             send(body, stream).await?;
-            Ok(answer.await?.map(|body| ResponseBody { body, data_ended: false }))
+            Ok(response.await?.map(|body| ResponseBody { body, data_ended: false }))
         })
     }
 }
@@ -71,9 +71,9 @@ async fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), h2::E
     let mut last = Bytes::new();
     while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         let data = frame.map_err(|_| h2::Reason::INTERNAL_ERROR)?.into_data();
-        let held = std::mem::replace(&mut last, data.unwrap_or_default());
-        if !held.is_empty() {
-            stream.send_data(held, false)?;
+        let previous = std::mem::replace(&mut last, data.unwrap_or_default());
+        if !previous.is_empty() {
+            stream.send_data(previous, false)?;
         }
     }
     stream.send_data(last, true)

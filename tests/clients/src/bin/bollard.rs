@@ -25,7 +25,7 @@ fn some(text: &str) -> Option<String> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let [socket, address] = [1, 2].map(|at| std::env::args().nth(at).expect("usage: clients SOCKET ADDRESS"));
+    let [socket, address] = [1, 2].map(|index| std::env::args().nth(index).expect("usage: clients SOCKET ADDRESS"));
     let docker = Docker::connect_with_unix(&socket, 60, API_DEFAULT_VERSION).expect("the socket should exist");
     let docker = docker.negotiate_version().await.expect("version negotiation should succeed");
     let init = SwarmInitRequest { advertise_addr: Some(address), ..Default::default() };
@@ -54,19 +54,19 @@ async fn secrets(docker: &Docker) -> String {
         ..Default::default()
     };
     let id = docker.create_secret(spec.clone()).await.expect("creating the secret should succeed").id;
-    let again = docker.create_secret(spec.clone()).await.expect_err("a duplicate name should be rejected").to_string();
-    assert!(again.contains("409"), "{again}");
+    let error = docker.create_secret(spec.clone()).await.expect_err("a duplicate name should be rejected").to_string();
+    assert!(error.contains("409"), "{error}");
     let filters = HashMap::from([("name", vec!["one"])]);
-    let wanted = ListSecretsOptionsBuilder::default().filters(&filters).build();
-    let listed = docker.list_secrets(Some(wanted)).await.expect("listing secrets should succeed");
+    let options = ListSecretsOptionsBuilder::default().filters(&filters).build();
+    let listed = docker.list_secrets(Some(options)).await.expect("listing secrets should succeed");
     assert_eq!(listed.len(), 1);
-    let known = docker.inspect_secret(&id).await.expect("the secret should exist");
-    let shown = known.spec.expect("the secret should have a spec");
-    assert_eq!((shown.labels, shown.data), (Some(labels), None), "the value must not be returned");
-    let version = known.version.and_then(|version| version.index).expect("the secret should have a version");
-    let changed = SecretSpec { labels: Some(HashMap::new()), data: None, ..spec };
+    let secret = docker.inspect_secret(&id).await.expect("the secret should exist");
+    let stored_spec = secret.spec.expect("the secret should have a spec");
+    assert_eq!((stored_spec.labels, stored_spec.data), (Some(labels), None), "the value must not be returned");
+    let version = secret.version.and_then(|version| version.index).expect("the secret should have a version");
+    let new_spec = SecretSpec { labels: Some(HashMap::new()), data: None, ..spec };
     let options = UpdateSecretOptionsBuilder::default().version(version as i64).build();
-    docker.update_secret(&id, changed, options).await.expect("updating the labels should succeed");
+    docker.update_secret(&id, new_spec, options).await.expect("updating the labels should succeed");
     id
 }
 
@@ -78,7 +78,7 @@ async fn service(docker: &Docker, secret: &str) {
         gid: some("0"),
         mode: Some(0o444),
     };
-    let granted = TaskSpecContainerSpecSecrets {
+    let grant = TaskSpecContainerSpecSecrets {
         file: Some(file),
         secret_id: some(secret),
         secret_name: some("one"),
@@ -87,7 +87,7 @@ async fn service(docker: &Docker, secret: &str) {
     let container = TaskSpecContainerSpec {
         image: some("box:1"),
         command: Some(["sh", "-c", script].map(str::to_owned).into()),
-        secrets: Some(vec![granted]),
+        secrets: Some(vec![grant]),
         ..Default::default()
     };
     let replicas = |count| {
@@ -100,13 +100,13 @@ async fn service(docker: &Docker, secret: &str) {
         mode: replicas(1),
         ..Default::default()
     };
-    let made = docker.create_service(spec, None).await.expect("creating the service should succeed");
-    let id = made.id.expect("the service should have an ID");
+    let response = docker.create_service(spec, None).await.expect("creating the service should succeed");
+    let id = response.id.expect("the service should have an ID");
     for attempt in 0.. {
         assert!(attempt < 300, "timed out waiting for a running task");
         let tasks = docker.list_tasks(None).await.expect("listing tasks should succeed");
-        let runs = |status: &bollard::models::TaskStatus| status.state == Some(TaskState::RUNNING);
-        if tasks.iter().any(|task| task.status.as_ref().is_some_and(runs)) {
+        let is_running = |status: &bollard::models::TaskStatus| status.state == Some(TaskState::RUNNING);
+        if tasks.iter().any(|task| task.status.as_ref().is_some_and(is_running)) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -117,9 +117,9 @@ async fn service(docker: &Docker, secret: &str) {
     assert!(line.contains("value"), "{line}");
     drop(logs);
     docker.delete_secret(secret).await.expect_err("a secret in use should not be removable");
-    let known = docker.inspect_service(&id, None).await.expect("the service should exist");
-    let version = known.version.and_then(|version| version.index).expect("the service should have a version");
-    let spec = ServiceSpec { mode: replicas(2), ..known.spec.expect("the service should have a spec") };
+    let service = docker.inspect_service(&id, None).await.expect("the service should exist");
+    let version = service.version.and_then(|version| version.index).expect("the service should have a version");
+    let spec = ServiceSpec { mode: replicas(2), ..service.spec.expect("the service should have a spec") };
     let options = UpdateServiceOptionsBuilder::default().version(version as i32).build();
     docker.update_service(&id, spec, options, None).await.expect("scaling the service should succeed");
     docker.delete_service(&id).await.expect("removing the service should succeed");

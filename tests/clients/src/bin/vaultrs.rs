@@ -39,20 +39,20 @@ async fn main() {
 }
 
 async fn secrets(client: &VaultClient) {
-    let [one, two] = ["one", "two"].map(|value| Fields::from([("password".into(), value.into())]));
+    let [first, second] = ["one", "two"].map(|value| Fields::from([("password".into(), value.into())]));
     let read = || kv2::read::<Fields>(client, MOUNT, PATH);
     let set =
-        |cas| kv2::set_with_options(client, MOUNT, PATH, &two, SetSecretRequestOptions { cas });
-    assert_eq!(kv2::set(client, MOUNT, PATH, &one).await.unwrap().version, 1);
+        |cas| kv2::set_with_options(client, MOUNT, PATH, &second, SetSecretRequestOptions { cas });
+    assert_eq!(kv2::set(client, MOUNT, PATH, &first).await.unwrap().version, 1);
     assert!(matches!(set(0).await, Err(APIError { code: 400, .. })));
     assert_eq!(set(1).await.unwrap().version, 2);
-    assert_eq!(kv2::read_version::<Fields>(client, MOUNT, PATH, 1).await.unwrap(), one);
+    assert_eq!(kv2::read_version::<Fields>(client, MOUNT, PATH, 1).await.unwrap(), first);
     assert_eq!(kv2::list(client, MOUNT, "app").await.unwrap(), ["db"]);
 
     kv2::delete_latest(client, MOUNT, PATH).await.unwrap();
     assert!(read().await.is_err());
     kv2::undelete_versions(client, MOUNT, PATH, vec![2]).await.unwrap();
-    assert_eq!(read().await.unwrap(), two);
+    assert_eq!(read().await.unwrap(), second);
     kv2::destroy_versions(client, MOUNT, PATH, vec![1]).await.unwrap();
 
     let mut settings = SetSecretMetadataRequest::builder();

@@ -9,8 +9,8 @@ struct Everything;
 
 impl Catalog for Everything {
     fn service(&self, name: &str, _: Option<&str>) -> Vec<SocketAddr> {
-        let pair = |(number, _)| [([number; 4], 80).into(), ([number; 16], 80).into()];
-        (0..=u8::MAX).zip(name.bytes()).flat_map(pair).collect()
+        let address_pair = |(number, _)| [([number; 4], 80).into(), ([number; 16], 80).into()];
+        (0..=u8::MAX).zip(name.bytes()).flat_map(address_pair).collect()
     }
 
     fn node(&self, _: &str) -> Option<IpAddr> {

@@ -63,8 +63,8 @@ fn send(method: &str, path: &[u8], body: &[u8]) -> Option<String> {
     Some(String::from_utf8(bytes.into()).expect("responses are UTF-8"))
 }
 
-fn finish<T>(work: impl Future<Output = T>) -> T {
-    match pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
+fn finish<T>(future: impl Future<Output = T>) -> T {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
         Poll::Pending => panic!("the adapter has nothing to wait for"),
     }

@@ -19,35 +19,35 @@ use crate::access::people::{Person, api_addr, as_root, refused, serving, serving
 impl Person {
     /// Connects to any manager with this person's session.
     pub(crate) fn wire(&self, node: &Node) -> Wire {
-        let file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
-        Wire::remote(&api_addr(node), &file("ca.pem"), &file("cert.pem"), &file("key.pem"))
+        let read_file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
+        Wire::remote(&api_addr(node), &read_file("ca.pem"), &read_file("cert.pem"), &read_file("key.pem"))
     }
 
     /// Builds a signed login request for a certificate's key.
-    fn login(&self, asked: &v1::ChallengeResponse, certificate: &str) -> v1::LoginRequest {
+    fn login(&self, challenge: &v1::ChallengeResponse, certificate: &str) -> v1::LoginRequest {
         let der = coffer_pki::pem::pem_to_der(certificate).unwrap().remove(0);
         let key = coffer_pki::client::ClientCertificate::read(&der).unwrap().key;
-        let mut signing = self.command("ssh-keygen".as_ref());
-        signing
+        let mut command = self.command("ssh-keygen".as_ref());
+        command
             .args(["-q", "-Y", "sign", "-n", coffer_pki::login::SSH_NAMESPACE, "-f"])
             .arg(self.ssh_key());
-        let signed = coffer_tests::Run::of(
-            &mut signing,
-            &coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &key),
+        let run = coffer_tests::Run::of(
+            &mut command,
+            &coffer_pki::login::message(&challenge.cluster_id, &challenge.challenge, &key),
         );
         v1::LoginRequest {
-            challenge: asked.challenge.clone(),
-            ssh_signature: signed.stdout,
+            challenge: challenge.challenge.clone(),
+            ssh_signature: run.stdout,
             ..v1::LoginRequest::default()
         }
     }
 }
 
 /// Connects with a key that the cluster does not know.
-fn stranger(node: &Node, trusting: &Person) -> Wire {
-    let own = rcgen::generate_simple_self_signed([]).unwrap();
-    let ca = fs::read_to_string(trusting.session_folder().join("ca.pem")).unwrap();
-    Wire::remote(&api_addr(node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem())
+fn stranger(node: &Node, person: &Person) -> Wire {
+    let certified = rcgen::generate_simple_self_signed([]).unwrap();
+    let ca = fs::read_to_string(person.session_folder().join("ca.pem")).unwrap();
+    Wire::remote(&api_addr(node), &ca, &certified.cert.pem(), &certified.signing_key.serialize_pem())
 }
 
 /// Retries a call until the daemon itself responds. An unauthenticated connection is closed after a
@@ -55,7 +55,7 @@ fn stranger(node: &Node, trusting: &Person) -> Wire {
 fn call_with_retry(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     wait_for("the daemon answers", || {
         Some(wire.call(path, message.to_vec()))
-            .filter(|response| !response.as_ref().is_err_and(|no| no.source().is_some()))
+            .filter(|response| !response.as_ref().is_err_and(|status| status.source().is_some()))
     })
 }
 
@@ -74,32 +74,32 @@ fn every_call_requires_login_and_permission() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let person = Person::new("pat").invited(&node, "");
-    let known = person.wire(&node);
-    let unknown = stranger(&node, &person);
-    for (_, _, path, who) in CALLS {
-        let expected = match who {
+    let authenticated = person.wire(&node);
+    let anonymous = stranger(&node, &person);
+    for (_, _, path, rule) in CALLS {
+        let expected = match rule {
             CallRule::Login => Code::Internal,
             CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
                 Code::Unauthenticated
             }
             _ => Code::PermissionDenied,
         };
-        assert_eq!(call_with_retry(&unknown, path, BROKEN).unwrap_err().code(), expected, "{path}");
+        assert_eq!(call_with_retry(&anonymous, path, BROKEN).unwrap_err().code(), expected, "{path}");
     }
     for (role, names) in Role::ALL.iter().flat_map(|role| [(role, "*"), (role, "shop-*")]) {
         as_root(&node, &format!("access grant pat {role} {names}"));
-        let has = |verb, kind: Kind| {
+        let has_right = |verb, kind: Kind| {
             role.has(verb, kind) && (kind.has_names() || verb == Verb::See || names == "*")
         };
-        for (_, _, path, who) in CALLS {
-            let passes = match *who {
+        for (_, _, path, rule) in CALLS {
+            let is_allowed = match *rule {
                 CallRule::Login | CallRule::Authenticated => true,
-                CallRule::Right(verb, kind) => has(verb, kind),
-                CallRule::Admin(_) => has(Verb::Write, Kind::Cluster),
+                CallRule::Right(verb, kind) => has_right(verb, kind),
+                CallRule::Admin(_) => has_right(Verb::Write, Kind::Cluster),
                 _ => false,
             };
-            let expected = if passes { Code::Internal } else { Code::PermissionDenied };
-            assert_eq!(known.code(path, BROKEN.to_vec()), expected, "{role} over {names}: {path}");
+            let expected = if is_allowed { Code::Internal } else { Code::PermissionDenied };
+            assert_eq!(authenticated.code(path, BROKEN.to_vec()), expected, "{role} over {names}: {path}");
         }
         as_root(&node, &format!("access revoke pat {role} {names}"));
     }
@@ -111,16 +111,16 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "--role admin --names *");
-    let own = alice.wire(&node);
-    let asked: v1::ChallengeResponse =
-        ask(&own, "Access/Challenge", v1::ChallengeRequest::default()).unwrap();
+    let wire = alice.wire(&node);
+    let response: v1::ChallengeResponse =
+        ask(&wire, "Access/Challenge", v1::ChallengeRequest::default()).unwrap();
     let certificate = fs::read_to_string(alice.session_folder().join("cert.pem")).unwrap();
-    let ssh_signature = alice.login(&asked, &certificate).ssh_signature;
+    let ssh_signature = alice.login(&response, &certificate).ssh_signature;
 
     let thief = stranger(&node, &alice);
-    let theirs = call_with_retry(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    let thief_response = call_with_retry(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
     for challenge in
-        [asked.challenge, v1::ChallengeResponse::decode(theirs.as_slice()).unwrap().challenge]
+        [response.challenge, v1::ChallengeResponse::decode(thief_response.as_slice()).unwrap().challenge]
     {
         let login = v1::LoginRequest {
             challenge,
@@ -134,10 +134,10 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
     let line = as_root(&node, "access login-line");
     refused(Person::new("mallory").coffer(&format!("login {line}")), "is not registered");
     let logins = wait_for("the rejected logins appear in the audit log", || {
-        let all = node
+        let log = node
             .coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"])
             .assert_ok();
-        all.contains("is not registered").then_some(all)
+        log.contains("is not registered").then_some(log)
     });
     let remote = as_root(&node, "audit --call login --format {{.Address}}");
     assert!(
@@ -188,13 +188,13 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
             .unwrap();
         assert!(logs.message().unwrap().is_some());
         change("/coffer.v1.Access/Revoke");
-        let revoked = Instant::now();
+        let revoked_at = Instant::now();
         assert_eq!(
             logs.message().unwrap_err().code(),
             Code::NotFound,
             "the service should now be hidden"
         );
-        revoked.elapsed() < Duration::from_secs(1)
+        revoked_at.elapsed() < Duration::from_secs(1)
     });
     assert!(is_prompt, "the stream should close within a second");
 }
@@ -221,14 +221,14 @@ fn responses_hide_what_the_caller_may_not_see() {
         ("Services/Tasks", Vec::new()),
         ("Services/Tasks", field(2, b"self")),
     ];
-    let mut shown: Vec<_> = lists
+    let mut responses: Vec<_> = lists
         .chain(others)
         .map(|(call, message)| (call, wire.call(&format!("/coffer.v1.{call}"), message).unwrap()))
         .collect();
     let mut events =
         wire.stream("/coffer.v1.Events/Watch", [number(1, 0), number(2, 1)].concat()).unwrap();
-    shown.push(("events", std::iter::from_fn(|| events.message().unwrap()).flatten().collect()));
-    for (call, bytes) in shown {
+    responses.push(("events", std::iter::from_fn(|| events.message().unwrap()).flatten().collect()));
+    for (call, bytes) in responses {
         let text = String::from_utf8_lossy(&bytes);
         assert!(
             text.contains("shop-") && !text.contains("bank-") && !text.contains("tell-tale"),
@@ -283,11 +283,11 @@ fn authorization_precedes_plugin_calls_and_value_comparisons() {
     assert!(plugin.accept().is_err(), "the plugin was called");
     let wire = dev.wire(&node);
     for guess in [&b"guess"[..], b"wrong"] {
-        let rotate = [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
-        assert_eq!(wire.code("/coffer.v1.Secrets/Rotate", rotate.concat()), Code::PermissionDenied);
-        let update =
+        let rotate_request = [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
+        assert_eq!(wire.code("/coffer.v1.Secrets/Rotate", rotate_request.concat()), Code::PermissionDenied);
+        let update_request =
             [field(1, b"bank-db"), field(5, &[field(1, b"bank-db"), field(2, guess)].concat())];
-        assert_eq!(wire.code("/coffer.v1.Secrets/Update", update.concat()), Code::PermissionDenied);
+        assert_eq!(wire.code("/coffer.v1.Secrets/Update", update_request.concat()), Code::PermissionDenied);
     }
     wait_until("the audit log records the missing permission", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
@@ -304,8 +304,8 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
     node.secret("shop-db", b"value");
     let wire = dev.wire(&node);
     let update = |guess: &[u8]| {
-        let same = [field(1, b"shop-db"), field(2, guess)].concat();
-        wire.code("/coffer.v1.Secrets/Update", [field(1, b"shop-db"), field(5, &same)].concat())
+        let spec = [field(1, b"shop-db"), field(2, guess)].concat();
+        wire.code("/coffer.v1.Secrets/Update", [field(1, b"shop-db"), field(5, &spec)].concat())
     };
     // The expected index never matches, so a wrong guess changes nothing.
     let rotate = |guess: &[u8], expected| {
@@ -317,11 +317,11 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
         dev.coffer("whoami").assert_ok().contains("1000 of 1000 wrong guesses of a value left")
     );
     let guess = |n: u32| if n.is_multiple_of(2) { update(b"wrong") } else { rotate(b"wrong", 1) };
-    let answered = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
-    assert!((1_000..1_100).contains(&answered), "{answered}");
+    let allowed_guesses = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
+    assert!((1_000..1_100).contains(&allowed_guesses), "{allowed_guesses}");
     // The rate limiter allows one more guess every ten seconds, so one of these calls may succeed.
-    let hit = [guess(0), update(b"next"), guess(1), update(b"next")];
-    assert!(hit[1] == Code::ResourceExhausted || hit[3] == Code::ResourceExhausted, "{hit:?}");
+    let codes = [guess(0), update(b"next"), guess(1), update(b"next")];
+    assert!(codes[1] == Code::ResourceExhausted || codes[3] == Code::ResourceExhausted, "{codes:?}");
     node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").assert_ok();
 }
 
@@ -343,16 +343,16 @@ fn service_wait_uses_one_stream_that_revocation_closes() {
     assert!(!calls.contains("Services/Tasks"), "{calls}");
 
     let mut changes = wire.stream("/coffer.v1.Services/Watch", field(1, b"shop-web")).unwrap();
-    let mut wanted = || {
-        let both = v1::ServiceAndTasks::decode(changes.message()?.unwrap().as_slice()).unwrap();
-        Ok::<_, Status>(both.service.unwrap().desired_tasks)
+    let mut next_desired = || {
+        let update = v1::ServiceAndTasks::decode(changes.message()?.unwrap().as_slice()).unwrap();
+        Ok::<_, Status>(update.service.unwrap().desired_tasks)
     };
-    assert_eq!(wanted().unwrap(), 1);
+    assert_eq!(next_desired().unwrap(), 1);
     as_root(&node, "service scale -d shop-web=0");
-    while wanted().unwrap() != 0 {}
+    while next_desired().unwrap() != 0 {}
     as_root(&node, "access revoke dev developer shop-*");
-    let ended = std::iter::repeat_with(wanted).find_map(Result::err).unwrap();
-    assert_eq!(ended.code(), Code::PermissionDenied);
+    let error = std::iter::repeat_with(next_desired).find_map(Result::err).unwrap();
+    assert_eq!(error.code(), Code::PermissionDenied);
 }
 
 #[test]
@@ -378,22 +378,22 @@ fn connection_opened_before_login_stays_unauthenticated() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
-    let own = rcgen::generate_simple_self_signed([]).unwrap();
+    let certified = rcgen::generate_simple_self_signed([]).unwrap();
     let ca = fs::read_to_string(alice.session_folder().join("ca.pem")).unwrap();
     let connect =
-        || Wire::remote(&api_addr(&node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem());
+        || Wire::remote(&api_addr(&node), &ca, &certified.cert.pem(), &certified.signing_key.serialize_pem());
     let wire = connect();
-    let asked = call_with_retry(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    let response = call_with_retry(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
     let login =
-        alice.login(&v1::ChallengeResponse::decode(asked.as_slice()).unwrap(), &own.cert.pem());
-    let connected = Instant::now();
+        alice.login(&v1::ChallengeResponse::decode(response.as_slice()).unwrap(), &certified.cert.pem());
+    let connected_at = Instant::now();
     let wire = connect();
     call_with_retry(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
     let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
     // If this took more than a few seconds, the client has reconnected, and the new connection is
     // authenticated.
     assert!(
-        code == Code::Unauthenticated || connected.elapsed() > Duration::from_secs(4),
+        code == Code::Unauthenticated || connected_at.elapsed() > Duration::from_secs(4),
         "{code}"
     );
     assert_eq!(connect().code("/coffer.v1.Access/WhoAmI", Vec::new()), Code::Ok);
@@ -405,7 +405,7 @@ fn request_ids_are_per_caller_and_changes_exclude_reads() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
-    let create = |name: &[u8]| {
+    let create_request = |name: &[u8]| {
         [field(1, &[field(1, &field(1, name)), field(2, b"x")].concat()), field(2, &[7; 16])]
             .concat()
     };
@@ -414,7 +414,7 @@ fn request_ids_are_per_caller_and_changes_exclude_reads() {
         (Wire::of(&node), b"bank-db"),
         (dev.wire(&node), b"shop-db"),
     ] {
-        wire.call("/coffer.v1.Secrets/Create", create(name)).unwrap();
+        wire.call("/coffer.v1.Secrets/Create", create_request(name)).unwrap();
     }
     assert_eq!(as_root(&node, "secret ls --format {{.Name}}"), "bank-db\nshop-db");
     dev.coffer("secret read shop-db").assert_ok();
@@ -430,32 +430,32 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let _daemon = node.start_cluster();
     let [issuer, forger] = [(); 2].map(|()| Issuer::at("127.0.0.1"));
     let job = Person::without_key("job");
-    let add = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
-    node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
+    let add_command = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
+    node.coffer_reading(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
     as_root(&node, "access trust job ci sub=job");
     let audience = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
-    let sign = |by: &Issuer, jti: u32| {
+    let sign = |signer: &Issuer, jti: u32| {
         let claims = serde_json::json!({"iss": issuer.url(), "sub": "job", "jti": jti});
-        by.state().sign(&audience, &claims)
+        signer.state().sign(&audience, &claims)
     };
     let login = format!("login {} --jwt-file - --name work", as_root(&node, "access login-line"));
     job.coffer_reading(&login, sign(&issuer, 0).as_bytes()).assert_ok();
     let wire = job.wire(&node);
-    let show = |jwt: &str| {
+    let present = |jwt: &str| {
         let request = v1::LoginRequest { jwt: jwt.to_owned(), ..v1::LoginRequest::default() };
         ask::<v1::LoginResponse>(&wire, "Access/Login", request).unwrap_err()
     };
     let logins_left = || {
-        let own: v1::WhoAmIResponse = ask(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
-        own.limits[1].remaining
+        let response: v1::WhoAmIResponse = ask(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
+        response.limits[1].remaining
     };
     for jti in 0..100 {
-        assert_eq!(show(&sign(&forger, jti)).code(), Code::PermissionDenied);
+        assert_eq!(present(&sign(&forger, jti)).code(), Code::PermissionDenied);
     }
     assert!(logins_left() >= 9_999);
     // The key already has a session, so these logins are counted without adding log entries.
     let stolen = sign(&issuer, 1);
-    assert!((0..2_000).any(|_| show(&stolen).message().starts_with("too many logins")));
+    assert!((0..2_000).any(|_| present(&stolen).message().starts_with("too many logins")));
     assert!(logins_left() > 8_000);
     job.coffer_reading(&login, sign(&issuer, 2).as_bytes()).assert_ok();
 }

@@ -60,21 +60,21 @@ fn new_key() -> EcdsaKeyPair {
 }
 
 /// Creates a self-signed certificate for an address, and also writes it to `ca.pem` and `key.pem`.
-pub(crate) fn certified(address: &str, folder: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
-    let own = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
-    std::fs::write(folder.path("ca.pem"), own.cert.pem()).unwrap();
-    std::fs::write(folder.path("key.pem"), own.signing_key.serialize_pem()).unwrap();
-    own
+pub(crate) fn certified(address: &str, scratch: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
+    let identity = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
+    std::fs::write(scratch.path("ca.pem"), identity.cert.pem()).unwrap();
+    std::fs::write(scratch.path("key.pem"), identity.signing_key.serialize_pem()).unwrap();
+    identity
 }
 
 impl Issuer {
     /// Starts an issuer on a local address.
     pub(crate) fn at(address: &str) -> Self {
         let scratch = Scratch::new();
-        let own = certified(address, &scratch);
-        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        let identity = certified(address, &scratch);
+        let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
         let config = ServerConfig::builder().with_no_client_auth();
-        let config = config.with_single_cert(vec![own.cert.der().clone()], key.into()).unwrap();
+        let config = config.with_single_cert(vec![identity.cert.der().clone()], key.into()).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -143,12 +143,12 @@ impl State {
     /// Signs a JWT that is valid for an hour and includes the given claims.
     pub(crate) fn sign(&self, audience: &str, claims: &Value) -> String {
         let now = coffer_os::clock::now().secs() + self.ahead_secs;
-        let mut all = json!({"iss": self.url, "aud": audience, "iat": now, "exp": now + 3_600});
-        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
-        let parts = [json!({"alg": "ES256", "typ": "JWT", "kid": self.key_id()}), all];
-        let signed = parts.map(|part| encode_url(part.to_string().as_bytes())).join(".");
-        let signature = self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
-        format!("{signed}.{}", encode_url(signature.as_ref()))
+        let mut payload = json!({"iss": self.url, "aud": audience, "iat": now, "exp": now + 3_600});
+        payload.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        let parts = [json!({"alg": "ES256", "typ": "JWT", "kid": self.key_id()}), payload];
+        let signing_input = parts.map(|part| encode_url(part.to_string().as_bytes())).join(".");
+        let signature = self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).unwrap();
+        format!("{signing_input}.{}", encode_url(signature.as_ref()))
     }
 
     /// Returns the status with any extra headers, and the body. Returns `None` to never respond.
@@ -156,7 +156,7 @@ impl State {
         let url = &self.url;
         let path = head.split(' ').nth(1).unwrap_or_default();
         self.discovery_requests += u64::from(path == "/.well-known/openid-configuration");
-        let described =
+        let discovery =
             |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
         let body = match (self.behavior, path.strip_prefix("/job?api-version=2.0&audience=")) {
             (_, Some(audience)) if head.contains(&format!("authorization: Bearer {BEARER}\r")) => {
@@ -174,9 +174,9 @@ impl State {
             }
             (Behavior::Huge, _) if path == "/keys" => self.keys() + &" ".repeat(256 << 10),
             _ if path.starts_with("/keys") => self.keys(),
-            (Behavior::WrongIssuerName, _) => described("https://other", &format!("{url}/keys")),
-            (Behavior::PointsAt(keys), _) => described(url, keys),
-            _ => described(url, &format!("{url}/keys")),
+            (Behavior::WrongIssuerName, _) => discovery("https://other", &format!("{url}/keys")),
+            (Behavior::PointsAt(keys), _) => discovery(url, keys),
+            _ => discovery(url, &format!("{url}/keys")),
         };
         Some(("200 OK".into(), body))
     }
@@ -193,9 +193,9 @@ async fn serve(
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await?);
     }
-    let respond = state.lock().unwrap().respond(&String::from_utf8_lossy(&head));
-    let Some((status, body)) = respond else { return std::future::pending().await };
-    let respond = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(respond.as_bytes()).await?;
+    let response = state.lock().unwrap().respond(&String::from_utf8_lossy(&head));
+    let Some((status, body)) = response else { return std::future::pending().await };
+    let response = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await
 }

@@ -15,8 +15,8 @@ fn access_state_survives_rotation_restart_and_restore() {
     let alice = Person::new("alice").invited(&old, "--role reader --names db");
     as_root(&old, "access revoke local:coffer developer *");
     let bindings = as_root(&old, "access ls");
-    for line in [&["cluster", "rotate-keys"][..], &["cluster", "ca", "--rotate", "-q"]] {
-        assert_eq!(old.coffer(line).code, Some(0), "{line:?}");
+    for args in [&["cluster", "rotate-keys"][..], &["cluster", "ca", "--rotate", "-q"]] {
+        assert_eq!(old.coffer(args).code, Some(0), "{args:?}");
     }
     daemon.kill();
     let daemon = old.start();
@@ -30,8 +30,8 @@ fn access_state_survives_rotation_restart_and_restore() {
     assert_eq!(old.coffer(&["backup", "save", "-r", recipient, &backup]).code, Some(0));
     daemon.stop();
     let _daemon = new.start();
-    let restored = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
-    assert!(restored.contains("Permissions were restored too"), "{restored}");
+    let output = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
+    assert!(output.contains("Permissions were restored too"), "{output}");
     assert_eq!(as_root(&new, "access ls"), bindings);
     assert_eq!(as_root(&new, "access inspect alice --format {{.Sessions}}"), "0");
     let is_warned = || new.coffer(&["status"]).stdout.contains("login-line --rotate");
@@ -53,8 +53,8 @@ fn remote_users_get_status_but_no_data_without_quorum() {
     coffer_tests::wait_until("status reports the missing leader", || {
         alice.coffer("status").stdout.contains("no leader")
     });
-    let listed = alice.coffer("secret ls --stale");
-    assert!(listed.code == Some(1) && listed.stdout.is_empty(), "{listed:?}");
+    let run = alice.coffer("secret ls --stale");
+    assert!(run.code == Some(1) && run.stdout.is_empty(), "{run:?}");
 }
 
 #[test]
@@ -101,17 +101,17 @@ fn container_root_counts_as_root_without_a_user_namespace() {
     needs::root();
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    let _opens_the_socket = Operator::of(&node);
+    let _operator = Operator::of(&node);
     let coffer = binaries::installed(node.scratch()).0;
-    for (inside, expected) in [
+    for (wrapper, expected) in [
         ("unshare --mount --pid --net --fork", "true"),
         ("setpriv --reuid 61239 --regid 61239 --clear-groups unshare --map-root-user", "false"),
     ] {
-        let script = format!(r#"exec {inside} "$0" whoami --format '{{{{.Root}}}}'"#);
+        let script = format!(r#"exec {wrapper} "$0" whoami --format '{{{{.Root}}}}'"#);
         let mut shell = clean("sh".as_ref());
         shell
             .args(["-c", &script])
             .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
-        assert_eq!(Run::of(shell.arg(&coffer), b"").word(), expected, "{inside}");
+        assert_eq!(Run::of(shell.arg(&coffer), b"").word(), expected, "{wrapper}");
     }
 }

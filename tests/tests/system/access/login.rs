@@ -20,8 +20,8 @@ fn invitation_is_single_use_and_bound_to_its_cluster() {
     // If the root digest is wrong, the client does not send the invitation code, so the code
     // remains valid.
     let digest = line.split('/').nth(3).unwrap();
-    let other = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
-    refused(alice.coffer(&other), "its certificate was not issued by this cluster's API root");
+    let wrong_digest = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
+    refused(alice.coffer(&wrong_digest), "its certificate was not issued by this cluster's API root");
     assert_eq!(alice.coffer("context ls -q").word(), "local");
     alice.coffer(&format!("login {line}")).assert_ok();
     assert_eq!(alice.coffer(WHO).word(), "alice");
@@ -39,17 +39,17 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
-    let folder = alice.session_folder();
+    let dir = alice.session_folder();
     let copy = alice.home().path("copy");
-    let mode = |file| fs::metadata(folder.join(file)).unwrap().permissions().mode() & 0o777;
+    let mode = |file| fs::metadata(dir.join(file)).unwrap().permissions().mode() & 0o777;
     assert_eq!([".", "key.pem"].map(mode), [0o700, 0o600]);
 
     fs::create_dir(&copy).unwrap();
     for file in ["cert.pem", "key.pem"] {
-        fs::copy(folder.join(file), copy.join(file)).unwrap();
+        fs::copy(dir.join(file), copy.join(file)).unwrap();
     }
     assert_eq!(alice.coffer("logout").word(), "Logged out of work.");
-    fs::rename(copy, &folder).unwrap();
+    fs::rename(copy, &dir).unwrap();
     assert_eq!(
         alice.coffer(WHO).code,
         LOGIN_ENDED,
@@ -58,8 +58,8 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
 
     let file = alice.home().path(".config/coffer/contexts/work.json");
     let mut context: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
-    let dead = api_addr(&node).replace(":2376", ":1");
-    context["Addresses"] = [dead, api_addr(&node)].as_slice().into();
+    let dead_addr = api_addr(&node).replace(":2376", ":1");
+    context["Addresses"] = [dead_addr, api_addr(&node)].as_slice().into();
     fs::write(&file, context.to_string()).unwrap();
     alice.coffer("login").assert_ok();
     assert_eq!(alice.coffer(WHO).word(), "alice");

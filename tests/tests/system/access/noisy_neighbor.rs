@@ -29,9 +29,9 @@ const CALLS_AT_ONCE: usize = 4;
 struct Attacker(Person);
 
 impl Attacker {
-    fn run(&self, line: &str, more: &[&str], input: &[u8]) -> Run {
+    fn run(&self, line: &str, extra_args: &[&str], input: &[u8]) -> Run {
         let mut command = self.0.command(Path::new("nice"));
-        Run::of(command.arg(binaries::coffer()).args(words(line)).args(more), input)
+        Run::of(command.arg(binaries::coffer()).args(words(line)).args(extra_args), input)
     }
 
     /// Creates services that put a constant load on the cluster without further calls.
@@ -93,9 +93,9 @@ impl Attacker {
                 let variables: Vec<_> = (0..9)
                     .map(|number| format!("--env=V{number}={}", "x".repeat(100_000)))
                     .collect();
-                let more: Vec<_> =
+                let extra_args: Vec<_> =
                     variables.iter().map(String::as_str).chain(["--", "true"]).collect();
-                self.run(&format!("service create -d --name shop-fat-{}", round % 8), &more, b"");
+                self.run(&format!("service create -d --name shop-fat-{}", round % 8), &extra_args, b"");
                 self.run(&format!("service rm shop-fat-{}", (round + 4) % 8), &[], b"");
             }
         }
@@ -104,7 +104,7 @@ impl Attacker {
 
 /// Returns the calls that are most expensive to serve.
 fn reads() -> [(&'static str, Vec<u8>); 4] {
-    let wanted = (0..1_000)
+    let values = (0..1_000)
         .map(|number| v1::ReadValue { reference: format!("shop-S{number}"), ..Default::default() });
     [
         ("/coffer.v1.Services/Tasks", Vec::new()),
@@ -112,7 +112,7 @@ fn reads() -> [(&'static str, Vec<u8>); 4] {
         ("/coffer.v1.Configs/List", Vec::new()),
         (
             "/coffer.v1.Secrets/Read",
-            v1::ReadValuesRequest { values: wanted.collect() }.encode_to_vec(),
+            v1::ReadValuesRequest { values: values.collect() }.encode_to_vec(),
         ),
     ]
 }
@@ -138,13 +138,13 @@ impl Drop for StopOnDrop<'_> {
 }
 
 fn pairs<'a, A, B>(left: &'a [A], right: &'a [B]) -> impl Iterator<Item = (&'a A, &'a B)> {
-    left.iter().flat_map(move |one| right.iter().map(move |other| (one, other)))
+    left.iter().flat_map(move |a| right.iter().map(move |b| (a, b)))
 }
 
 fn timed(work: impl FnOnce()) -> Duration {
-    let begun = Instant::now();
+    let start = Instant::now();
     work();
-    begun.elapsed()
+    start.elapsed()
 }
 
 fn term(node: &Node) -> Option<u64> {
@@ -154,7 +154,7 @@ fn term(node: &Node) -> Option<u64> {
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
 fn noisy_neighbor_does_not_block_other_teams() {
-    let long = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
+    let long_run_secs = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
     let nodes = serving_nodes::<3>();
     let _ = coffer_tests::engine::docker();
     let nodes = nodes.map(|node| {
@@ -178,11 +178,11 @@ fn noisy_neighbor_does_not_block_other_teams() {
     mallory.prepare();
     let listeners = nodes.each_ref().map(|node| mallory.0.wire(node));
     let streams = streams();
-    let _never_read: Vec<_> = pairs(&listeners, &streams)
+    let _unread_streams: Vec<_> = pairs(&listeners, &streams)
         .map(|(wire, (path, message))| wire.stream(path, message.clone()).unwrap())
         .collect();
 
-    let (mut rotations, of_root) = thread::scope(|scope| {
+    let (mut rotations, root_latencies) = thread::scope(|scope| {
         let _stop = StopOnDrop(&is_over);
         let rounds = || (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
         for kind in 0..7 {
@@ -198,15 +198,15 @@ fn noisy_neighbor_does_not_block_other_teams() {
             let drain = move |_| wire.drain(path, message.clone(), Duration::from_secs(2));
             scope.spawn(move || rounds().for_each(drain));
         }
-        let end = Instant::now() + Duration::from_secs(long.unwrap_or(5));
+        let end = Instant::now() + Duration::from_secs(long_run_secs.unwrap_or(5));
         let rotations = (0..).take_while(|_| Instant::now() < end).map(|round: u32| {
-            let rotate = "secret rotate --wait bank-pw -";
-            timed(|| alice.coffer_reading(rotate, round.to_string().as_bytes()).succeeded())
+            let command = "secret rotate --wait bank-pw -";
+            timed(|| alice.coffer_reading(command, round.to_string().as_bytes()).succeeded())
         });
         let rotations: Vec<_> = rotations.collect();
-        let of_root = ["service rm shop-loop shop-bomb", "access suspend mallory"]
+        let root_latencies = ["service rm shop-loop shop-bomb", "access suspend mallory"]
             .map(|line| timed(|| root.coffer(&words(line)).succeeded()));
-        (rotations, of_root)
+        (rotations, root_latencies)
     });
 
     rotations.sort();
@@ -214,16 +214,16 @@ fn noisy_neighbor_does_not_block_other_teams() {
     let peaks: Vec<_> = daemons.iter().map(|daemon| kib(daemon, "VmHWM") >> 10).collect();
     let terms = [first_term, term(root)];
     println!(
-        "{} rotations: median {median:?}, p99 {p99:?}; root: {of_root:?}; terms: {terms:?}; peaks: {peaks:?} MiB",
+        "{} rotations: median {median:?}, p99 {p99:?}; root: {root_latencies:?}; terms: {terms:?}; peaks: {peaks:?} MiB",
         rotations.len()
     );
     assert!(peaks.iter().all(|mib| *mib <= (DAEMON_BYTES_MAX / MIB) as u64));
-    if long.is_some() {
+    if long_run_secs.is_some() {
         assert_eq!(terms[0], terms[1], "there was an election");
         assert!(p99 < Duration::from_secs(1));
-        assert!(of_root.iter().all(|took| *took < Duration::from_secs(5)));
+        assert!(root_latencies.iter().all(|latency| *latency < Duration::from_secs(5)));
     }
-    let left = as_root(root, "service ls --format {{.Name}}");
-    as_root(root, &format!("service rm {left}"));
+    let remaining = as_root(root, "service ls --format {{.Name}}");
+    as_root(root, &format!("service rm {remaining}"));
     wait_until("all tasks are gone", || root.coffer(&words("node ps -q")).assert_ok().is_empty());
 }

@@ -117,7 +117,7 @@ impl Person {
 
     /// Builds a command that runs in this user's environment.
     pub(crate) fn command(&self, program: &Path) -> Command {
-        let mut command = self.host.as_ref().map_or_else(|| clean(program), |at| on(at, program));
+        let mut command = self.host.as_ref().map_or_else(|| clean(program), |host| on(host, program));
         command.env("HOME", self.home.folder()).current_dir(self.home.folder());
         for variable in ["SSH_AUTH_SOCK", "DOCKER_CONFIG", "DOCKER_CONTEXT", "VISUAL"] {
             command.env_remove(variable);

@@ -14,14 +14,14 @@ use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, ser
 const WHO: &str = "whoami --format {{.Identity}}";
 
 /// Extracts the arguments of the `coffer login` command suggested in the output.
-fn login_in(screen: &str) -> String {
-    let rest = screen.split_once("coffer login ").unwrap_or_else(|| panic!("{screen}")).1;
+fn login_in(output: &str) -> String {
+    let rest = output.split_once("coffer login ").unwrap_or_else(|| panic!("{output}")).1;
     format!("login {} --name work", rest.lines().next().unwrap())
 }
 
-/// Returns the word that follows `before`.
-fn word_after(screen: &str, before: &str) -> String {
-    screen.split_once(before).unwrap().1.split([',', '\n', ' ']).next().unwrap().to_owned()
+/// Returns the word that follows `prefix`.
+fn word_after(output: &str, prefix: &str) -> String {
+    output.split_once(prefix).unwrap().1.split([',', '\n', ' ']).next().unwrap().to_owned()
 }
 
 impl Person {
@@ -47,12 +47,12 @@ impl Person {
 #[ignore = "needs Docker: run .ci/run"]
 fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     let hosts = Hosts::for_test(3);
-    let nodes = [0, 1].map(|at| serving(Node::for_test().on_host(&hosts, at)));
+    let nodes = [0, 1].map(|index| serving(Node::for_test().on_host(&hosts, index)));
     let _daemons = cluster::form(&nodes);
     let github = Issuer::at(&hosts.outside());
-    let at = cluster::leader(&[&nodes[0], &nodes[1]]);
-    let leader = &nodes[at];
-    let follower = &nodes[1 - at];
+    let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
+    let leader = &nodes[leader_index];
+    let follower = &nodes[1 - leader_index];
     leader.secret("shop-db", b"shop's own");
     leader.secret("shop-key", b"not for it");
     as_root(leader, &format!("access issuer add github --kind github {}", github.flags()));
@@ -94,14 +94,14 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
 
     let expected_note = format!(r#"iss="{}" jti="run-17" sub="repo:shop/web\n""#, github.url());
     let record = wait_for("the login appears in the audit log", || {
-        let all = follower.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
-        assert!(!all.contains("eyJ"), "{all}");
-        let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        all.find(|one| one["Identity"] == "ci-shop" && one["Call"] == "/coffer.v1.Access/Login")
+        let log = follower.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
+        assert!(!log.contains("eyJ"), "{log}");
+        let mut records = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        records.find(|record| record["Identity"] == "ci-shop" && record["Call"] == "/coffer.v1.Access/Login")
     });
     assert_eq!(record["Note"], expected_note, "{record}");
-    let own = "jwt github repository_id=456789 environment=production";
-    leader.coffer(&["access", "update", "ci-shop", "--rm-login", own]).assert_ok();
+    let binding = "jwt github repository_id=456789 environment=production";
+    leader.coffer(&["access", "update", "ci-shop", "--rm-login", binding]).assert_ok();
     assert_eq!(job.coffer(WHO).code, LOGIN_ENDED);
 }
 
@@ -114,31 +114,31 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
     for (name, kind, issuer) in
         [("git", "gitlab", &gitlab), ("east", "kubernetes", &east), ("west", "kubernetes", &west)]
     {
-        let add = format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
-        node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
+        let add_command = format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
+        node.coffer_reading(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
     }
     refused(node.coffer(&words("access trust ci git project_id=42")), "needs ref_protected=true");
-    let main = "git project_id=42 ref_protected=true ref_path=refs/heads/main";
-    let screen = as_root(&node, &format!("access trust ci {main}"));
-    let login = login_in(&screen).replace(" --as ci", "");
-    let audience = word_after(&screen, "aud: ");
+    let main_branch = "git project_id=42 ref_protected=true ref_path=refs/heads/main";
+    let output = as_root(&node, &format!("access trust ci {main_branch}"));
+    let login = login_in(&output).replace(" --as ci", "");
+    let audience = word_after(&output, "aud: ");
     let claims = json!({"iss": "https://gitlab", "project_id": "42", "ref_protected": "true", "ref_path": "refs/heads/main", "ref": "main"});
     let on_gitlab = |line: &str, audience| {
         job.coffer_with(line, &[("COFFER_JWT", &gitlab.state().sign(audience, &claims))])
     };
     refused(on_gitlab(&login, "coffer:other"), &format!("with the audience {audience}"));
     on_gitlab(&login, &audience).assert_ok();
-    as_root(&node, &format!("access trust second {main} ref=main"));
+    as_root(&node, &format!("access trust second {main_branch} ref=main"));
     refused(on_gitlab("login", &audience), "matches several identities: ci, second");
     assert!(on_gitlab("login --as second", &audience).assert_ok().contains(" as second, "));
-    let another = main.replace("42", "77");
-    let screen =
-        as_root(&node, &format!("access trust second {another} --role deployer --names a-*"));
+    let other_project = main_branch.replace("42", "77");
+    let output =
+        as_root(&node, &format!("access trust second {other_project} --role deployer --names a-*"));
     assert!(
-        screen.contains("second already exists") && screen.contains("project_id=42"),
-        "{screen}"
+        output.contains("second already exists") && output.contains("project_id=42"),
+        "{output}"
     );
-    assert!(!screen.contains("coffer exec"), "a deployer cannot read values: {screen}");
+    assert!(!output.contains("coffer exec"), "a deployer cannot read values: {output}");
 
     let sub = "system:serviceaccount:shop:web";
     let file = job.home().path("jwt");
@@ -166,19 +166,19 @@ fn token_is_shown_once_network_bound_and_revocable() {
     let node = serving(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
     node.secret("db-main", b"value");
-    let [program, thief] = [1, 2].map(|at| Person::without_key("program").on_host(hosts.host(at)));
-    let create = format!(
+    let [program, thief] = [1, 2].map(|index| Person::without_key("program").on_host(hosts.host(index)));
+    let create_command = format!(
         "access token create backup --role reader --names db-* --from {}",
         hosts.address(1)
     );
-    refused(node.coffer(&words(&format!("{create} --until never"))), "within a year");
-    let screen = as_root(&node, &create);
-    let token = format!("coffer_{}", word_after(&screen, "coffer_"));
-    let login = login_in(&screen).replace("FILE", "-");
-    let listed = || as_root(&node, "access token ls --format json");
-    assert!(listed().contains(r#""LastUsed":"never""#));
+    refused(node.coffer(&words(&format!("{create_command} --until never"))), "within a year");
+    let output = as_root(&node, &create_command);
+    let token = format!("coffer_{}", word_after(&output, "coffer_"));
+    let login = login_in(&output).replace("FILE", "-");
+    let list_tokens = || as_root(&node, "access token ls --format json");
+    assert!(list_tokens().contains(r#""LastUsed":"never""#));
 
-    let output = refused(
+    let refusal = refused(
         program.coffer(&login.replace(" - ", &format!(" {token} "))),
         "not the token itself",
     );
@@ -195,9 +195,9 @@ fn token_is_shown_once_network_bound_and_revocable() {
     fs::write(program.home().path("token"), as_root(&node, "access token create backup -q"))
         .unwrap();
     refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
-    let seen = [output, listed(), as_root(&node, "audit tail -n 1000 --format json")].concat();
-    assert!(!seen.contains(&token) && seen.contains(r#""LastUsed":"20"#), "{seen}");
-    as_root(&node, &format!("access token rm {}", word_after(&screen, "token rm ")));
+    let all_output = [refusal, list_tokens(), as_root(&node, "audit tail -n 1000 --format json")].concat();
+    assert!(!all_output.contains(&token) && all_output.contains(r#""LastUsed":"20"#), "{all_output}");
+    as_root(&node, &format!("access token rm {}", word_after(&output, "token rm ")));
     assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
     refused(program.coffer_reading(&login, token.as_bytes()), "is not registered");
     program.coffer_with("login", &[("COFFER_TOKEN_FILE", "token")]).assert_ok();
@@ -217,7 +217,7 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
     refused(add(&issuer.flags().replace("ca.pem", "key.pem")), "expected only PEM certificates");
     refused(add("--url https://localhost --private"), "keys are never fetched");
     assert_eq!(issuer.state().discovery_requests, 0);
-    for (behavior, why) in [
+    for (behavior, reason) in [
         (Behavior::Down, "the server responded with status 503"),
         (Behavior::Redirects, "the server responded with status 302"),
         (Behavior::Huge, "the response is larger than 262144 bytes"),
@@ -227,7 +227,7 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
         (Behavior::PointsAt("http://keys/"), "must use TLS"),
     ] {
         issuer.state().behavior = behavior;
-        refused(add(&issuer.flags()), why);
+        refused(add(&issuer.flags()), reason);
     }
     assert_eq!(as_root(&node, "access issuer ls -q"), "");
     issuer.state().behavior = Behavior::Honest;
@@ -246,43 +246,43 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     let daemon = node.start_cluster();
     let issuer = Issuer::at(&hosts.outside());
     as_root(&node, &format!("access issuer add ci --kind jwt {}", issuer.flags()));
-    let screen = as_root(&node, "access trust job ci sub=job");
-    let login = login_in(&screen).replace("FILE", "-");
+    let output = as_root(&node, "access trust job ci sub=job");
+    let login = login_in(&output).replace("FILE", "-");
     let job = Person::without_key("job");
-    let sign = || issuer.state().sign(&word_after(&screen, "audience "), &json!({"sub": "job"}));
-    let show = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
+    let sign = || issuer.state().sign(&word_after(&output, "audience "), &json!({"sub": "job"}));
+    let log_in = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
     let first = sign();
-    let since = Instant::now();
-    show(&first).assert_ok();
+    let start = Instant::now();
+    log_in(&first).assert_ok();
     assert_eq!(issuer.state().discovery_requests, 1, "the keys should be cached");
 
     issuer.state().change_key();
-    wait_until("the new key is fetched", || show(&sign()).code == Some(0));
+    wait_until("the new key is fetched", || log_in(&sign()).code == Some(0));
     for _ in 0..5 {
-        refused(show(&first), "key ID does not match any of the issuer's keys");
+        refused(log_in(&first), "key ID does not match any of the issuer's keys");
     }
     assert!(
-        issuer.state().discovery_requests <= 2 + since.elapsed().as_secs() / 60,
+        issuer.state().discovery_requests <= 2 + start.elapsed().as_secs() / 60,
         "unauthenticated callers should not trigger fetches"
     );
 
     // Advance both clocks. New JWTs are rejected until the manager's clock has caught up.
-    let later = |ahead_secs: u64, behavior| {
+    let advance_clocks = |ahead_secs: u64, behavior| {
         (issuer.state().ahead_secs, issuer.state().behavior) = (ahead_secs, behavior);
         faketime::step(&node, ahead_secs.try_into().unwrap());
     };
-    for (ahead_secs, behavior, why) in
+    for (ahead_secs, behavior, reason) in
         [(400, Behavior::Slow, "no response within 5 s"), (800, Behavior::Down, "status 503")]
     {
-        later(ahead_secs, behavior);
-        wait_until("a login succeeds with the cached keys", || show(&sign()).code == Some(0));
-        wait_until(why, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(why));
+        advance_clocks(ahead_secs, behavior);
+        wait_until("a login succeeds with the cached keys", || log_in(&sign()).code == Some(0));
+        wait_until(reason, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(reason));
     }
-    later(1_200, Behavior::Honest);
+    advance_clocks(1_200, Behavior::Honest);
     let withdrawn = sign();
     issuer.state().change_key();
     wait_until("the withdrawn key is rejected", || {
-        show(&withdrawn).stderr.contains("key ID does not match")
+        log_in(&withdrawn).stderr.contains("key ID does not match")
     });
 
     issuer.state().behavior = Behavior::Down;
@@ -290,11 +290,11 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     let _daemon = node.start();
     let before = issuer.state().discovery_requests;
     wait_until("a login fails because the restart cleared the key cache", || {
-        show(&sign()).stderr.contains("cannot fetch the keys")
+        log_in(&sign()).stderr.contains("cannot fetch the keys")
     });
     wait_until("the job has retried automatically", || {
         issuer.state().discovery_requests >= before + 2
     });
     issuer.state().behavior = Behavior::Honest;
-    wait_until("the issuer is back", || show(&sign()).code == Some(0));
+    wait_until("the issuer is back", || log_in(&sign()).code == Some(0));
 }

@@ -15,23 +15,23 @@ fn role_request_needs_another_approver_and_is_audited() {
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
     let dana = Person::new("dana").invited(&node, "--role admin --names lab-*");
     refused(dana.coffer("secret read shop-db"), "not found");
-    let asked =
+    let output =
         dana.coffer("access request reader shop-* --for 90m --reason incident-7").assert_ok();
-    let id = asked.split_whitespace().last().unwrap();
+    let id = output.split_whitespace().last().unwrap();
     assert!(
-        asked.contains("read on secret/shop-*\n") && asked.contains(": lea. Send them"),
-        "{asked}"
+        output.contains("read on secret/shop-*\n") && output.contains(": lea. Send them"),
+        "{output}"
     );
 
     refused(dana.coffer(&format!("access approve -y {id}")), "cannot approve your own request");
     refused(node.coffer(&["access", "approve", "-y", id]), "grant dana reader 'shop-*' --for 90m");
-    let listed = lea.coffer("access requests").assert_ok();
+    let listing = lea.coffer("access requests").assert_ok();
     assert!(
-        listed.contains("incident-7") && listed.contains("secret/shop-* (today: shop-db)"),
-        "{listed}"
+        listing.contains("incident-7") && listing.contains("secret/shop-* (today: shop-db)"),
+        "{listing}"
     );
-    let unseen = lea.coffer(&format!("access approve {id}"));
-    assert!(unseen.code == Some(1) && unseen.stderr.contains("nothing was approved"), "{unseen:?}");
+    let unconfirmed = lea.coffer(&format!("access approve {id}"));
+    assert!(unconfirmed.code == Some(1) && unconfirmed.stderr.contains("nothing was approved"), "{unconfirmed:?}");
     let approved = lea.coffer(&format!("access approve -y {id}")).assert_ok();
     assert!(approved.contains("dana is now reader over shop-* until "), "{approved}");
     assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "value");
@@ -41,8 +41,8 @@ fn role_request_needs_another_approver_and_is_audited() {
         let id = dana.coffer("access request -q admin shop-* --for 1h --reason more").word();
         person.coffer(&format!("access {verb} {id}")).assert_ok();
     }
-    let closed = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").assert_ok();
-    assert_eq!(closed, "withdrawn:dana\ndenied:lea\napproved:lea\n");
+    let statuses = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").assert_ok();
+    assert_eq!(statuses, "withdrawn:dana\ndenied:lea\napproved:lea\n");
     let record = format!("lea:request {id} approved: dana reader 'shop-*' --for 90m:incident-7");
     wait_until("the audit log has the approval and its reason", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}:{{.Note}}").contains(&record)
@@ -67,41 +67,41 @@ fn policy_file_is_exported_tested_planned_and_applied() {
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
-    let by_root = |line: &str, file: &str| {
+    let run_as_root = |line: &str, file: &str| {
         node.coffer_reading(&crate::access::people::words(line), file.as_bytes())
     };
-    let whole = as_root(&node, "access export") + "\n";
+    let policy = as_root(&node, "access export") + "\n";
     assert_eq!(
-        by_root("access plan --exit-code -", &whole).word(),
+        run_as_root("access plan --exit-code -", &policy).word(),
         "No changes: access already matches the file."
     );
-    let whole = whole + "group team ann bob\n";
+    let policy = policy + "group team ann bob\n";
     for expected in ["Applied.", "already matches the file."] {
-        assert!(by_root("access apply -", &whole).word().ends_with(expected));
+        assert!(run_as_root("access apply -", &policy).word().ends_with(expected));
     }
 
     let exported = lea.coffer("access export").assert_ok();
-    let write = |more: &str| {
-        fs::write(lea.home().path("shop.policy"), format!("{exported}{more}")).unwrap()
+    let write = |extra_lines: &str| {
+        fs::write(lea.home().path("shop.policy"), format!("{exported}{extra_lines}")).unwrap()
     };
-    let ends = |run: Run, code, text: &str| {
+    let assert_exit = |run: Run, code, text: &str| {
         assert!(
             run.code == Some(code) && (run.stdout.clone() + &run.stderr).contains(text),
             "{run:?}"
         );
     };
     write("grant team writer shop-*\n");
-    ends(lea.coffer("access plan shop.policy"), 1, "shop.policy: line 3: unknown role");
+    assert_exit(lea.coffer("access plan shop.policy"), 1, "shop.policy: line 3: unknown role");
     write("grant team reader shop-*\ncannot team read secret/shop-db\n");
-    ends(
+    assert_exit(
         lea.coffer("access test shop.policy"),
         2,
         "line 4: team can read secret/shop-db: allowed by 'grant team",
     );
-    ends(lea.coffer("access apply shop.policy"), 1, "line 4: team can read");
+    assert_exit(lea.coffer("access apply shop.policy"), 1, "line 4: team can read");
     write("grant team reader shop-*\ncan team read secret/shop-db\n");
-    ends(lea.coffer("--context nowhere access test shop.policy"), 0, "1 passed, 0 failed.");
-    ends(
+    assert_exit(lea.coffer("--context nowhere access test shop.policy"), 0, "1 passed, 0 failed.");
+    assert_exit(
         lea.coffer("access plan --exit-code shop.policy"),
         2,
         "ann, bob gain see, read on secret/shop-* (today: shop-db)",
@@ -109,13 +109,13 @@ fn policy_file_is_exported_tested_planned_and_applied() {
 
     let index = lea.coffer("access plan --format {{.Index}} shop.policy").word();
     as_root(&node, "access grant ann developer shop-db");
-    ends(
+    assert_exit(
         lea.coffer(&format!("access apply -y --index {index} shop.policy")),
         3,
         "has changed since the plan",
     );
-    ends(lea.coffer("access apply shop.policy"), 1, "- grant ann developer shop-db");
-    ends(lea.coffer("access apply -y shop.policy"), 0, "Applied.");
+    assert_exit(lea.coffer("access apply shop.policy"), 1, "- grant ann developer shop-db");
+    assert_exit(lea.coffer("access apply -y shop.policy"), 0, "Applied.");
     assert_eq!(as_root(&node, "can-i read secret/shop-db --as bob"), "yes");
     wait_until("the audit log has every change", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")

@@ -29,11 +29,11 @@ struct Team<'a> {
 #[ignore = "needs Docker: run .ci/run"]
 fn team_members_can_do_only_what_their_roles_allow() {
     let hosts = Hosts::for_test(4);
-    let nodes = [0, 1].map(|at| serving(Node::for_test().on_host(&hosts, at)));
+    let nodes = [0, 1].map(|index| serving(Node::for_test().on_host(&hosts, index)));
     let _daemons = cluster::form(&nodes);
-    let at = cluster::leader(&[&nodes[0], &nodes[1]]);
-    let leader = &nodes[at];
-    let follower = &nodes[1 - at];
+    let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
+    let leader = &nodes[leader_index];
+    let follower = &nodes[1 - leader_index];
     leader.secret("shop-db", b"shop's own");
     leader.secret("prod-db", b"production's own");
     let person = |name, laptop| Person::new(name).on_host(hosts.host(laptop));
@@ -45,8 +45,8 @@ fn team_members_can_do_only_what_their_roles_allow() {
         auditor: person("aude", 3).invited(follower, "--role auditor --names *"),
         leaver: person("leo", 3).invited(follower, ""),
     };
-    let known = team.omar.coffer("context ls").assert_ok();
-    assert!(known.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{known}");
+    let contexts = team.omar.coffer("context ls").assert_ok();
+    assert!(contexts.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{contexts}");
     assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no roles yet"));
     let output = as_root(leader, "access invite bob --role reader --names shop");
     assert!(
@@ -77,9 +77,9 @@ impl Team<'_> {
     fn nobody_has_a_right_before_it_is_granted(&self) {
         assert_eq!(self.dana.coffer(NAMES).stdout, "");
         refused(self.dana.coffer("secret read shop-db"), "may not read any secret");
-        let asked = self.dana.coffer("can-i read secret/shop-db --explain");
-        assert_eq!(asked.code, Some(1), "{asked:?}");
-        assert!(asked.stdout.ends_with("coffer access grant dana reader 'shop-db'\n"), "{asked:?}");
+        let run = self.dana.coffer("can-i read secret/shop-db --explain");
+        assert_eq!(run.code, Some(1), "{run:?}");
+        assert!(run.stdout.ends_with("coffer access grant dana reader 'shop-db'\n"), "{run:?}");
     }
 
     fn lead_grants_only_within_the_shop(&self) {
@@ -100,18 +100,18 @@ impl Team<'_> {
         ];
         all_refused(&lines, |line| self.lead.coffer(line));
         refused(self.lead.coffer("access invite eve"), "Only root or an admin over '*'");
-        let listed = self.lead.coffer("access ls").assert_ok();
+        let listing = self.lead.coffer("access ls").assert_ok();
         assert!(
-            listed.contains("developer over shop-*") && !listed.contains("auditor"),
-            "{listed}"
+            listing.contains("developer over shop-*") && !listing.contains("auditor"),
+            "{listing}"
         );
         assert_eq!(self.lead.coffer("can-i write secret/shop-db --as omar").word(), "yes");
     }
 
     fn a_developer_works_in_the_shop(&self) {
         let dana = &self.dana;
-        let own = dana.coffer("whoami").assert_ok();
-        assert!(own.contains("developer over shop-*, via group shop-team"), "{own}");
+        let whoami = dana.coffer("whoami").assert_ok();
+        assert!(whoami.contains("developer over shop-*, via group shop-team"), "{whoami}");
         assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "shop's own");
         dana.coffer_reading("secret create shop-key -", b"one").assert_ok();
         let edited =
@@ -120,11 +120,11 @@ impl Team<'_> {
         assert_eq!(self.omar.coffer("exec --secret KEY=shop-key -- printenv KEY").word(), "two");
         assert_eq!(self.omar.coffer("secret read shop-key@1").assert_ok(), "one");
         assert_eq!(dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key").word(), "two");
-        let create =
+        let create_command =
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
-        dana.coffer(create).assert_ok();
-        let reach = dana.coffer("can-i write secret/shop-db --explain").assert_ok();
-        assert!(reach.contains("would reach these services: shop-web."), "{reach}");
+        dana.coffer(create_command).assert_ok();
+        let explanation = dana.coffer("can-i write secret/shop-db --explain").assert_ok();
+        assert!(explanation.contains("would reach these services: shop-web."), "{explanation}");
         assert!(dana.coffer("service ps shop-web").assert_ok().contains("Running"));
         assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
         assert_eq!(dana.coffer("complete -- secret read shop-d").word(), "shop-db");
@@ -139,8 +139,8 @@ impl Team<'_> {
             });
             assert_eq!(hidden, missing);
         }
-        let stealing = "service update -d --secret-add prod-db shop-web";
-        refused(self.dana.coffer(stealing), "secret not found: prod-db");
+        let add_secret = "service update -d --secret-add prod-db shop-web";
+        refused(self.dana.coffer(add_secret), "secret not found: prod-db");
         let lines = [
             "secret create prod-key -",
             "secret rotate prod-db -",
@@ -172,47 +172,47 @@ impl Team<'_> {
 
     fn the_auditor_sees_everything_but_values(&self) {
         let auditor = &self.auditor;
-        for listed in [auditor.coffer(NAMES), auditor.docker(NAMES, b"")] {
-            assert_eq!(listed.assert_ok(), "prod-db\nshop-db\nshop-key\n");
+        for run in [auditor.coffer(NAMES), auditor.docker(NAMES, b"")] {
+            assert_eq!(run.assert_ok(), "prod-db\nshop-db\nshop-key\n");
         }
         let changes = ["secret create shop-x -", "secret rm shop-key", "service rm shop-web"];
         all_refused(&changes, |line| auditor.coffer_reading(line, b"value"));
         all_refused(&changes, |line| auditor.docker(line, b"value"));
         all_refused(&["secret read shop-db", "service logs shop-web"], |line| auditor.coffer(line));
         let readers = auditor.coffer("access who read secret/shop-db -q").assert_ok();
-        for (name, reads) in [("dana", true), ("lea", true), ("aude", false)] {
-            assert_eq!(readers.lines().any(|line| line == name), reads, "{name}: {readers}");
+        for (name, can_read) in [("dana", true), ("lea", true), ("aude", false)] {
+            assert_eq!(readers.lines().any(|line| line == name), can_read, "{name}: {readers}");
         }
         // Dana's read went to the leader, but the auditor must also see it through the follower.
         let record = wait_for("the read appears in the audit log", || {
-            let all = auditor.coffer("audit tail -n 1000 --format json").assert_ok();
-            let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+            let log = auditor.coffer("audit tail -n 1000 --format json").assert_ok();
+            let mut records = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
             let is_read =
-                |one: &Value| one["Call"] == "/coffer.v1.Secrets/Read" && one["Outcome"] == "OK";
-            all.find(|one| is_read(one) && one["Identity"] == "dana")
+                |record: &Value| record["Call"] == "/coffer.v1.Secrets/Read" && record["Outcome"] == "OK";
+            records.find(|record| is_read(record) && record["Identity"] == "dana")
         });
         assert_eq!(record["Binding"], "shop-team developer shop-*");
         assert!(cluster::text(&record, "Login").starts_with("session "), "{record}");
         let table = auditor.coffer("audit tail -n 1000").assert_ok();
-        let is_danas = |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
-        assert!(table.lines().any(is_danas), "{table}");
+        let is_from_dana = |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
+        assert!(table.lines().any(is_from_dana), "{table}");
         assert!(table.contains(" root@") && !table.contains("'s own"), "{table}");
     }
 
     fn suspension_takes_effect_immediately(&self) {
         let leaver = &self.leaver;
-        let seen = self.leaver.home().path("events");
+        let events_file = self.leaver.home().path("events");
         assert_eq!(leaver.coffer("secret read shop-db").assert_ok(), "shop's own");
         let mut events = leaver.coffer_command("events --since 1h");
-        events.stdout(File::create(&seen).unwrap()).stderr(Stdio::null());
+        events.stdout(File::create(&events_file).unwrap()).stderr(Stdio::null());
         let mut events = Background(events.spawn().unwrap());
-        wait_until("events arrive", || fs::read_to_string(&seen).unwrap().contains("shop-web"));
+        wait_until("events arrive", || fs::read_to_string(&events_file).unwrap().contains("shop-web"));
         as_root(self.leader, "access suspend leo");
         assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
         assert_eq!(leaver.docker(NAMES, b"").code, Some(1));
         refused(leaver.coffer("login"), BY_DAEMON);
         wait_until("the stream ends", || events.0.try_wait().unwrap().is_some());
-        assert!(!fs::read_to_string(&seen).unwrap().contains("prod-db"));
+        assert!(!fs::read_to_string(&events_file).unwrap().contains("prod-db"));
         // A new user with the same name inherits nothing from the old one.
         as_root(self.leader, "access rm leo");
         let namesake = Person::new("leo").invited(self.leader, "");

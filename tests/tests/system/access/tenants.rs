@@ -33,11 +33,11 @@ fn errors(node: &Node, service: &str) -> String {
 fn create_large_services(person: &Person, count: usize) {
     for number in 0..count {
         let line = format!("service create -d --name shop-{number} --restart-condition none");
-        let mut create = person.coffer_command(&line);
+        let mut command = person.coffer_command(&line);
         for variable in 0..9 {
-            create.args(["-e", &format!("V{variable}={}", "x".repeat(100_000))]);
+            command.args(["-e", &format!("V{variable}={}", "x".repeat(100_000))]);
         }
-        coffer_tests::Run::of(create.args(["--", "true"]), b"").succeeded();
+        coffer_tests::Run::of(command.args(["--", "true"]), b"").succeeded();
     }
 }
 
@@ -83,11 +83,11 @@ fn task_data_limit_leaves_room_for_other_teams() {
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     mallory.coffer_reading("config create shop-big -", &vec![b'x'; 1_000_000]).succeeded();
-    let grants = (0..300).map(|name| format!("--config source=shop-big,target=f{name}"));
+    let grants = (0..300).map(|number| format!("--config source=shop-big,target=f{number}"));
     let grants = grants.collect::<Vec<_>>().join(" ");
-    let create =
+    let create_command =
         format!("service create -d --name shop-big --isolation memory {grants} -- sleep 1000");
-    mallory.coffer(&create).succeeded();
+    mallory.coffer(&create_command).succeeded();
     wait_until("the task is rejected", || errors(&node, "shop-big").contains("--task-data-memory"));
     node.secret("pw", b"works");
     node.service("bank-web", &["pw"], "cat /run/secrets/pw; echo; sleep 1000");
@@ -102,17 +102,17 @@ fn each_prefix_is_limited_to_a_quarter_of_capacity() {
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     let alice = developer("alice", &node, "bank");
-    let create = |who: &Person, name: &str| {
-        who.coffer_reading(&format!("config create {name} -"), &vec![b'x'; 900_000])
+    let create = |person: &Person, name: &str| {
+        person.coffer_reading(&format!("config create {name} -"), &vec![b'x'; 900_000])
     };
     create(&mallory, "shop-1").succeeded();
     create(&mallory, "shop-2").succeeded();
     refused(create(&mallory, "shop-3"), "raise --prefix-share");
     create(&alice, "bank-1").succeeded();
-    let many = "--replicas 10000 --constraint node.hostname==none -- true";
-    mallory.coffer(&format!("service create -d --name shop-a {many}")).succeeded();
+    let flags = "--replicas 10000 --constraint node.hostname==none -- true";
+    mallory.coffer(&format!("service create -d --name shop-a {flags}")).succeeded();
     refused(
-        mallory.coffer(&format!("service create -d --name shop-b {many}")),
+        mallory.coffer(&format!("service create -d --name shop-b {flags}")),
         "the limit for the prefix is 12500",
     );
     daemon.stop();
@@ -134,16 +134,16 @@ fn docker_listings_of_large_services_use_bounded_memory() {
             scope.spawn(|| mallory.docker("service ps -q shop-11", b""));
         }
     });
-    let grown = (kib(&daemon, "VmHWM") - before) >> 10;
-    assert!(grown < 128, "{grown} MiB");
+    let growth_mib = (kib(&daemon, "VmHWM") - before) >> 10;
+    assert!(growth_mib < 128, "{growth_mib} MiB");
     // The last service's template does not fit in the listing's cache, so it is fetched again.
     let mut socket = UnixStream::connect(node.socket()).unwrap();
     socket.write_all(b"GET /tasks HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    let tasks: Vec<Value> = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
-    let variables = |task: &Value| task["Spec"]["ContainerSpec"]["Env"].as_array().map(Vec::len);
-    assert!(tasks.len() >= 12 && tasks.iter().all(|task| variables(task) == Some(9)));
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    let tasks: Vec<Value> = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let env_count = |task: &Value| task["Spec"]["ContainerSpec"]["Env"].as_array().map(Vec::len);
+    assert!(tasks.len() >= 12 && tasks.iter().all(|task| env_count(task) == Some(9)));
     daemon.stop();
 }
 
@@ -152,19 +152,19 @@ fn docker_listings_of_large_services_use_bounded_memory() {
 fn removed_task_loses_secrets_despite_long_grace_period() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let stop = node.scratch().name().to_owned();
+    let marker = node.scratch().name().to_owned();
     let script = "trap '' TERM; echo ready; while cat /run/secrets/pw >/dev/null && test -s /run/secrets/pw; do sleep 0.2; done";
     for (name, isolation) in [("removed", "shared"), ("updated", "memory")] {
         node.secret(name, b"value");
-        let create = format!(
+        let create_command = format!(
             "service create -d --name {name} --isolation {isolation} --secret source={name},target=pw --stop-grace-period 168h -- sh -c"
         );
-        node.coffer(&[&words(&create)[..], &[&format!("{script} # {name}-{stop}")]].concat())
+        node.coffer(&[&words(&create_command)[..], &[&format!("{script} # {name}-{marker}")]].concat())
             .assert_ok();
         node.logs_with(name, "ready");
     }
     let tasks = ["removed", "updated"].map(|name| {
-        coffer_tests::processes::first_with_argument(&format!("{name}-{stop}")).unwrap()
+        coffer_tests::processes::first_with_argument(&format!("{name}-{marker}")).unwrap()
     });
     as_root(&node, "service rm removed");
     as_root(&node, "service update -d --secret-rm updated updated");
@@ -183,8 +183,8 @@ fn manager_without_quorum_closes_remote_streams() {
     let mut follow = alice.coffer_command("service logs -f bank-web");
     let mut follow =
         Background(follow.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
-    let mut lines = follow.0.stdout.take().unwrap();
-    lines.read_exact(&mut [0]).unwrap();
+    let mut stdout = follow.0.stdout.take().unwrap();
+    stdout.read_exact(&mut [0]).unwrap();
     daemons.pop().unwrap().kill();
     let cut_at = Instant::now();
     wait_until("the stream ends", || follow.0.try_wait().unwrap().is_some());
@@ -245,17 +245,17 @@ fn open_old_revisions_count_against_the_node_budget() {
     let daemon = node.start_cluster();
     let value = |number: u8| vec![number; 1_000_000];
     node.coffer_reading(&words("config create big -"), &value(1)).succeeded();
-    let create = "service create -d --name hoard --isolation memory --config big \
+    let create_command = "service create -d --name hoard --isolation memory --config big \
         --config source=big,target=b --config source=big,target=c -- sh -c";
     let script = "cd /run/configs; while :; do now=$(readlink ..data); if [ $now != \"$seen\" ]; \
         then seen=$now; exec 3<big 4<b 5<c; sleep 1000 & echo holds $now.; fi; sleep 0.05; done";
-    node.coffer(&[&words(create)[..], &[script]].concat()).assert_ok();
+    node.coffer(&[&words(create_command)[..], &[script]].concat()).assert_ok();
     // The team may use 32 MiB, and each revision takes 3 MB.
     let is_refused = || daemon.log().contains("--task-data-memory");
     let rotations = (1..20).take_while(|number| {
-        let holds =
+        let has_revision =
             || node.coffer(&words("service logs hoard")).stdout.contains(&format!("..{number}."));
-        wait_until("the task holds the revision, or did not get it", || holds() || is_refused());
+        wait_until("the task holds the revision, or did not get it", || has_revision() || is_refused());
         node.coffer_reading(&words("config rotate big -"), &value(number + 1)).succeeded();
         !is_refused()
     });
@@ -280,9 +280,9 @@ fn audit_flood_does_not_evict_other_callers_records() {
     mallory.coffer_reading("secret create shop-pw -", b"value").succeeded();
     let grants: Vec<_> =
         (0..999).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
-    let create =
+    let create_command =
         format!("service create -d --name shop-web --replicas 0 {} -- true", grants.join(" "));
-    mallory.coffer(&create).succeeded();
+    mallory.coffer(&create_command).succeeded();
     (0..6).for_each(|_| flood());
     wait_until("the log is full", || {
         flood();
@@ -308,8 +308,8 @@ fn teams_with_a_common_prefix_get_separate_memory_limits() {
         let person = developer(name, &manager, team);
         let grants: Vec<_> = (0..files)
             .map(|number| {
-                let create = format!("config create {team}-{number} -");
-                person.coffer_reading(&create, &vec![b'x'; 900_000]).succeeded();
+                let create_command = format!("config create {team}-{number} -");
+                person.coffer_reading(&create_command, &vec![b'x'; 900_000]).succeeded();
                 format!("--config {team}-{number}")
             })
             .collect();
@@ -331,8 +331,8 @@ fn objects_with_many_labels_can_still_be_listed() {
     let labels: Vec<_> = (0..10_000).map(|number| format!("-l{number:x}=")).collect();
     let variables: Vec<_> = (0..30).map(|number| format!("S{number}=value\n")).collect();
     for part in variables.chunks(3) {
-        let import = format!("import env {} -", labels.join(" "));
-        node.coffer_reading(&words(&import), part.concat().as_bytes()).succeeded();
+        let import_command = format!("import env {} -", labels.join(" "));
+        node.coffer_reading(&words(&import_command), part.concat().as_bytes()).succeeded();
     }
     assert_eq!(as_root(&node, "secret ls -q").lines().count(), 30);
     daemon.stop();
@@ -343,10 +343,10 @@ fn a_mount_with_a_huge_path_is_refused() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let mount = format!("type=tmpfs,target=/{}", "x".repeat(20_000));
-    let create = node.coffer(&words(&format!("service create -d --mount {mount} busybox")));
+    let run = node.coffer(&words(&format!("service create -d --mount {mount} busybox")));
     assert!(
-        create.code != Some(0) && create.stderr.contains("mount paths and names are too long"),
-        "{create:?}"
+        run.code != Some(0) && run.stderr.contains("mount paths and names are too long"),
+        "{run:?}"
     );
     daemon.stop();
 }

@@ -28,17 +28,17 @@ fn moved_audit_log_is_detected_and_sighup_is_ignored() {
     assert!(!daemon.has_exited());
     assert!(verified(&node).assert_ok().contains("chain intact"));
     daemon.stop();
-    let folder = node.state_dir().join("cluster/audit");
-    let moved = node.scratch().path("moved");
-    fs::rename(&folder, &moved).unwrap();
+    let dir = node.state_dir().join("cluster/audit");
+    let moved_dir = node.scratch().path("moved");
+    fs::rename(&dir, &moved_dir).unwrap();
     let refused = coffer_tests::Daemon::try_start(&node, node.cofferd())
         .err()
         .expect("the missing audit log is detected");
     assert!(refused.log.contains(".seg is missing"), "{}", refused.log);
-    if folder.exists() {
-        fs::remove_dir_all(&folder).unwrap();
+    if dir.exists() {
+        fs::remove_dir_all(&dir).unwrap();
     }
-    fs::rename(&moved, &folder).unwrap();
+    fs::rename(&moved_dir, &dir).unwrap();
     let daemon = node.start();
     assert!(verified(&node).assert_ok().contains("chain intact"));
     daemon.stop();
@@ -60,15 +60,15 @@ fn manager_description_cannot_inject_log_lines() {
         ("host\u{202e}", "1"),
         ("", "1"),
     ] {
-        let place = AdmitRequest {
+        let request = AdmitRequest {
             addr: addr.clone(),
             hostname: hostname.to_owned(),
             engine_version: version.to_owned(),
         };
-        let refused = impostor.call(&nodes[0], "/coffer.v1.Managers/Admit", &place);
+        let refused = impostor.call(&nodes[0], "/coffer.v1.Managers/Admit", &request);
         let code = refused.map_or_else(|status| status.code(), |_| Code::Ok);
         assert_eq!(code, Code::InvalidArgument, "{hostname:?} {version:?}");
     }
-    let shown = nodes[0].coffer(&["node", "inspect", &id(&nodes[1])]).assert_ok();
-    assert!(!shown.contains("2J") && !shown.contains("disk is gone"), "{shown}");
+    let output = nodes[0].coffer(&["node", "inspect", &id(&nodes[1])]).assert_ok();
+    assert!(!output.contains("2J") && !output.contains("disk is gone"), "{output}");
 }

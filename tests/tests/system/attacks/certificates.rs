@@ -14,11 +14,11 @@ use super::{Empty, wait_settled};
 fn log(node: &Node) -> Vec<[String; 3]> {
     let format = "{{.Kind}}|{{.Node}}|{{.Serial}}";
     let output = node.coffer(&["cluster", "ca", "log", "--format", format]).assert_ok();
-    let fields = |line: &str| {
+    let parse_fields = |line: &str| {
         let mut fields = line.split('|').map(str::to_owned);
         std::array::from_fn(|_| fields.next().unwrap_or_default())
     };
-    output.lines().map(fields).collect()
+    output.lines().map(parse_fields).collect()
 }
 
 fn verified(node: &Node) -> String {
@@ -60,15 +60,15 @@ fn forged_certificates_do_not_consume_renewals() {
     let [node] = nodes::<1>();
     let _daemon = node.start_cluster();
     let stolen = StolenRoot::of(&node);
-    let own = membership(&node);
-    let forged = stolen.manager(own.cluster.as_str(), own.node.as_str());
+    let membership = membership(&node);
+    let forged = stolen.manager(membership.cluster.as_str(), membership.node.as_str());
     let impostor = Impostor::with(&node, &forged);
     for _ in 0..=RENEWALS_MAX {
         request_certificate(&impostor, &node, &request(), "").unwrap_err();
     }
     assert_eq!(
         request_certificate(&Impostor::of(&node), &node, &request(), "").unwrap(),
-        own.node.as_str()
+        membership.node.as_str()
     );
 }
 
@@ -80,15 +80,15 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let ids = nodes.each_ref().map(id);
-    let first = log(&nodes[0]);
+    let first_log = log(&nodes[0]);
     let entries: Vec<_> =
-        first.iter().map(|[kind, node, _]| (kind.as_str(), node.as_str())).collect();
+        first_log.iter().map(|[kind, node, _]| (kind.as_str(), node.as_str())).collect();
     let manager = |n: usize| ("manager", ids[n].as_str());
     assert_eq!(entries, [("root", ""), manager(0), manager(1), manager(2)]);
     let head = verified(&nodes[0]);
     assert!(head.starts_with("4 certificates in total, chain intact, head "), "{head}");
     for node in &nodes[1..] {
-        assert_eq!(log(node), first, "every manager should have the same log");
+        assert_eq!(log(node), first_log, "every manager should have the same log");
         assert_eq!(verified(node), head);
     }
     // The certificate log survives a restart, including the parts kept only in the audit log.
@@ -96,11 +96,11 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
     daemons.push(nodes[2].start());
     wait_settled(&nodes);
     assert_eq!(verified(&nodes[2]), head);
-    let page = ["cluster", "ca", "log", "-n", "1", "--before", "3", "--format", "{{.Node}}"];
-    assert_eq!(nodes[1].coffer(&page).assert_ok().trim(), ids[0]);
+    let page_args = ["cluster", "ca", "log", "-n", "1", "--before", "3", "--format", "{{.Node}}"];
+    assert_eq!(nodes[1].coffer(&page_args).assert_ok().trim(), ids[0]);
 
-    let gone = first[3][2].to_uppercase();
-    assert!(!revoked(&nodes[0]).contains(&gone));
+    let serial = first_log[3][2].to_uppercase();
+    assert!(!revoked(&nodes[0]).contains(&serial));
     demote(&nodes[0], &ids[2]);
     daemons.pop().expect("three daemons were started").stop();
     wait_until("the node is removed", || {
@@ -108,7 +108,7 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
     });
     for node in &nodes[..2] {
         let list = revoked(node);
-        assert!(list.contains(&gone), "expected {gone} in: {list}");
+        assert!(list.contains(&serial), "expected {serial} in: {list}");
     }
 }
 
@@ -123,8 +123,8 @@ fn revoked(node: &Node) -> String {
     needs::programs(&["openssl"]);
     let mut openssl = Command::new("openssl");
     openssl.args(["crl", "-noout", "-text", "-in"]).arg(list).arg("-CAfile").arg(root);
-    let read = openssl.output().unwrap();
-    let verdict = String::from_utf8_lossy(&read.stderr).into_owned();
-    assert!(read.status.success() && verdict.contains("verify OK"), "{verdict}");
-    String::from_utf8_lossy(&read.stdout).replace(':', "")
+    let output = openssl.output().unwrap();
+    let verdict = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success() && verdict.contains("verify OK"), "{verdict}");
+    String::from_utf8_lossy(&output.stdout).replace(':', "")
 }

@@ -18,25 +18,25 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     let nodes = nodes::<3>();
     let _managers = form(&nodes);
     let copied = credentials(&nodes[2]);
-    let connected = Impostor::with(&nodes[2], &copied);
-    let list = || connected.call(&nodes[0], "/coffer.v1.Managers/List", &super::Empty {});
+    let impostor = Impostor::with(&nodes[2], &copied);
+    let list = || impostor.call(&nodes[0], "/coffer.v1.Managers/List", &super::Empty {});
     list().expect("the copied certificate is still valid");
     let peer = Impostor::of(&nodes[2]);
-    let keyring = |from| peer.call(from, "/coffer.v1.Managers/Keyring", &super::Empty {});
-    assert!(nodes[..2].iter().any(|node| keyring(node).is_ok()), "the copy has the peer key");
+    let fetch_keyring = |from| peer.call(from, "/coffer.v1.Managers/Keyring", &super::Empty {});
+    assert!(nodes[..2].iter().any(|node| fetch_keyring(node).is_ok()), "the copy has the peer key");
     let rotated = nodes[0].coffer(&["cluster", "ca", "--rotate", "--compromised"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
     // Give the attacker the new root certificate, which is public.
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
     for manager in &nodes[..2] {
-        let copy = Impostor::with(&nodes[2], &copied).by_key_only();
-        let refused = request_certificate(&copy, manager, &request(), "")
+        let impostor = Impostor::with(&nodes[2], &copied).by_key_only();
+        let refused = request_certificate(&impostor, manager, &request(), "")
             .expect_err("the old key is no longer accepted");
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
     list().expect_err("the old connection is closed");
     for manager in &nodes[..2] {
-        keyring(manager).expect_err("the peer key was replaced");
+        fetch_keyring(manager).expect_err("the peer key was replaced");
     }
     assert_eq!(
         nodes[2].coffer(&["secret", "ls"]).code,
@@ -53,19 +53,19 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
 fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     let nodes = nodes::<3>();
     let mut managers = form(&nodes);
-    let own = id(&nodes[2]);
+    let node_id = id(&nodes[2]);
     let copied = credentials(&nodes[2]);
     managers.pop().expect("three daemons were started").kill();
-    let demoted = |node: &Node| node.coffer(&["node", "demote", &own]).code == Some(0);
-    wait_until("the manager is demoted", || demoted(&nodes[0]));
-    wait_listed(&nodes[0], &own, "Down");
+    let try_demote = |node: &Node| node.coffer(&["node", "demote", &node_id]).code == Some(0);
+    wait_until("the manager is demoted", || try_demote(&nodes[0]));
+    wait_listed(&nodes[0], &node_id, "Down");
     assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate"]).code, Some(0));
-    let returns = || {
-        let copy = Impostor::with(&nodes[2], &copied).by_key_only();
-        request_certificate(&copy, &nodes[0], &request(), "")
+    let try_rejoin = || {
+        let impostor = Impostor::with(&nodes[2], &copied).by_key_only();
+        request_certificate(&impostor, &nodes[0], &request(), "")
     };
-    let refused = returns().expect_err("a former manager needs reenrollment");
-    assert!(refused.message().contains(&format!("coffer node reenroll {own}")), "{refused}");
-    nodes[0].coffer(&["node", "reenroll", &own]).assert_ok();
-    assert_eq!(returns().expect("an operator allowed reenrollment"), own);
+    let refused = try_rejoin().expect_err("a former manager needs reenrollment");
+    assert!(refused.message().contains(&format!("coffer node reenroll {node_id}")), "{refused}");
+    nodes[0].coffer(&["node", "reenroll", &node_id]).assert_ok();
+    assert_eq!(try_rejoin().expect("an operator allowed reenrollment"), node_id);
 }

@@ -29,8 +29,8 @@ fn append(impostor: &Impostor, term: u64, payloads: &[&[u8]]) -> AppendRequest {
 }
 
 fn send(impostor: &Impostor, to: &Node, request: &AppendRequest) -> Result<AppendResponse, Status> {
-    let answer = impostor.call(to, HEARTBEAT, request)?;
-    AppendResponse::decode(&answer[..]).map_err(|error| Status::data_loss(error.to_string()))
+    let response = impostor.call(to, HEARTBEAT, request)?;
+    AppendResponse::decode(&response[..]).map_err(|error| Status::data_loss(error.to_string()))
 }
 
 /// Starts three managers, then kills one and returns an impostor with its credentials.
@@ -58,16 +58,16 @@ fn undecodable_entry_is_rejected_before_it_is_stored() {
     let (impostor, mut daemons) = taken_over(&nodes);
     // Try an unknown action (field 999 of a command), an unsupported feature level, an empty
     // payload, and invalid protobuf.
-    let unknown: &[u8] = &[0x12, 0x05, 0xba, 0x3e, 0x02, 0x08, 0x01];
-    let level: &[u8] = &[0x12, 0x06, 0x20, 0xff, 0xff, 0xff, 0xff, 0x0f];
-    for payload in [unknown, level, b"".as_slice(), b"\xff\xff\xff".as_slice()] {
+    let unknown_action: &[u8] = &[0x12, 0x05, 0xba, 0x3e, 0x02, 0x08, 0x01];
+    let bad_level: &[u8] = &[0x12, 0x06, 0x20, 0xff, 0xff, 0xff, 0xff, 0x0f];
+    for payload in [unknown_action, bad_level, b"".as_slice(), b"\xff\xff\xff".as_slice()] {
         for node in &nodes[..2] {
-            let answer = send(&impostor, node, &append(&impostor, FAR_TERM, &[payload]));
-            let code = answer.expect_err("the entry is rejected").code();
+            let response = send(&impostor, node, &append(&impostor, FAR_TERM, &[payload]));
+            let code = response.expect_err("the entry is rejected").code();
             assert_eq!(code, Code::InvalidArgument, "{payload:?}");
             let stream = vec![append(&impostor, FAR_TERM, &[payload]).encode_to_vec()];
-            let answers = impostor.exchange(node, APPEND, stream);
-            assert!(answers.is_ok_and(|answers| answers.is_empty()), "{payload:?}");
+            let responses = impostor.exchange(node, APPEND, stream);
+            assert!(responses.is_ok_and(|responses| responses.is_empty()), "{payload:?}");
         }
     }
     assert_all_serving(&nodes, &mut daemons, "after");
@@ -83,27 +83,27 @@ fn misplaced_stale_or_oversized_entries_change_nothing() {
     let nodes = nodes::<3>();
     let (impostor, mut daemons) = taken_over(&nodes);
     // The encoding of a no-op entry.
-    let blank: &[u8] = &[0x0a, 0x00];
+    let no_op: &[u8] = &[0x0a, 0x00];
     for node in &nodes[..2] {
-        let old = send(&impostor, node, &append(&impostor, 0, &[blank]));
+        let old = send(&impostor, node, &append(&impostor, 0, &[no_op]));
         let old = old.expect("the manager responds");
         assert!(old.higher_vote.is_some() && old.kept.is_none(), "entry from an old term: {old:?}");
-        let gap = send(&impostor, node, &append(&impostor, FAR_TERM, &[blank]));
+        let gap = send(&impostor, node, &append(&impostor, FAR_TERM, &[no_op]));
         let gap = gap.expect("the manager responds");
         assert!(gap.kept.is_none(), "entry after a gap: {gap:?}");
-        let mut holes = append(&impostor, FAR_TERM, &[blank, blank]);
-        holes.entries[1].id = Some(at(&impostor, FAR_TERM, u64::MAX));
-        let holes = send(&impostor, node, &holes);
+        let mut request = append(&impostor, FAR_TERM, &[no_op, no_op]);
+        request.entries[1].id = Some(at(&impostor, FAR_TERM, u64::MAX));
+        let with_holes = send(&impostor, node, &request);
         assert!(
-            holes.is_err() || holes.is_ok_and(|answer| answer.kept.is_none()),
+            with_holes.is_err() || with_holes.is_ok_and(|response| response.kept.is_none()),
             "non-contiguous entries were accepted"
         );
-        let long = vec![b'x'; 80 << 20];
-        let long = send(&impostor, node, &append(&impostor, FAR_TERM, &[&long]));
-        assert!(long.is_err(), "an 80 MiB entry was accepted");
-        let nothing = send(&impostor, node, &AppendRequest::default());
+        let payload = vec![b'x'; 80 << 20];
+        let oversized = send(&impostor, node, &append(&impostor, FAR_TERM, &[&payload]));
+        assert!(oversized.is_err(), "an 80 MiB entry was accepted");
+        let empty = send(&impostor, node, &AppendRequest::default());
         assert_eq!(
-            nothing.expect_err("the empty request is rejected").code(),
+            empty.expect_err("the empty request is rejected").code(),
             Code::InvalidArgument
         );
     }

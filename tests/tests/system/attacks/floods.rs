@@ -39,57 +39,57 @@ fn baseline_usage(daemon: &Daemon) -> (u64, usize) {
 
 /// Opens three connections, each with many concurrent calls as large as a manager may send.
 async fn send_large_calls(addr: SocketAddr) {
-    let pouring = async |number| {
+    let flood = async |number| {
         let stream = Stranger::new(number)
             .handshake(addr)
             .await
             .expect("unauthenticated clients may connect");
         flood_with_data(stream, ISSUE, LARGE.0, 16 << 20, LARGE.1).await
     };
-    let taken = tokio::join!(pouring(1), pouring(2), pouring(3));
-    println!("bytes accepted from the largest calls: {taken:?}");
+    let accepted_bytes = tokio::join!(flood(1), flood(2), flood(3));
+    println!("bytes accepted from the largest calls: {accepted_bytes:?}");
 }
 
 /// Opens more idle unauthenticated connections than there are slots, and checks that the oldest is
 /// closed.
 async fn open_idle_connections(addr: SocketAddr) {
-    let mut silent = Vec::new();
+    let mut idle_streams = Vec::new();
     for _ in 0..STRANGERS_MAX + 64 {
-        silent.push(
+        idle_streams.push(
             Stranger::new(4).handshake(addr).await.expect("unauthenticated clients may connect"),
         );
     }
-    let mut first = silent.swap_remove(0);
-    let heard = timeout(Duration::from_secs(10), first.read_u8()).await;
-    assert!(heard.expect("the oldest connection is evicted").is_err());
+    let mut first = idle_streams.swap_remove(0);
+    let result = timeout(Duration::from_secs(10), first.read_u8()).await;
+    assert!(result.expect("the oldest connection is evicted").is_err());
 }
 
 /// Fills every slot and sends requests up to the unauthenticated byte limit, without reading any
 /// response until the server hangs up.
 async fn ask_and_never_read(addr: SocketAddr) {
-    let questions = calls(2_000, UNAUTHENTICATED_CALLS[0]);
-    assert!(questions.len() > STRANGER_BYTES_MAX);
-    let mut deaf = Vec::new();
+    let requests = calls(2_000, UNAUTHENTICATED_CALLS[0]);
+    assert!(requests.len() > STRANGER_BYTES_MAX);
+    let mut unread_streams = Vec::new();
     for _ in 0..STRANGERS_MAX {
         let mut stream =
             Stranger::new(6).handshake(addr).await.expect("unauthenticated clients may connect");
         // The server may hang up before everything is sent.
-        stream.write_all(&questions).await.ok();
-        deaf.push(stream);
+        stream.write_all(&requests).await.ok();
+        unread_streams.push(stream);
     }
-    for mut stream in deaf {
-        let heard = timeout(2 * STRANGER_CONNECTION_TTL, stream.read_to_end(&mut Vec::new())).await;
-        assert!(heard.is_ok(), "the server should close the connection");
+    for mut stream in unread_streams {
+        let result = timeout(2 * STRANGER_CONNECTION_TTL, stream.read_to_end(&mut Vec::new())).await;
+        assert!(result.is_ok(), "the server should close the connection");
     }
 }
 
 /// Keeps thousands of silent connections open from one address, and reopens any that are closed.
 async fn storm(addr: SocketAddr) {
-    let mut knocking = JoinSet::new();
+    let mut clients = JoinSet::new();
     for _ in 0..HALF_OPEN {
-        knocking.spawn(reconnect_forever(addr));
+        clients.spawn(reconnect_forever(addr));
     }
-    knocking.join_all().await;
+    clients.join_all().await;
 }
 
 async fn reconnect_forever(addr: SocketAddr) {
@@ -112,34 +112,34 @@ fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
     wait_settled(&nodes[..3]);
     let leader = leader(&[&nodes[0], &nodes[1], &nodes[2]]);
     let follower = (leader + 1) % 3;
-    let both = [leader, follower];
-    let before = both.map(|at| baseline_usage(&daemons[at]));
+    let targets = [leader, follower];
+    let before = targets.map(|index| baseline_usage(&daemons[index]));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("the runtime starts");
-    for at in both {
-        runtime.block_on(send_large_calls(port(&nodes[at])));
-        runtime.block_on(ask_and_never_read(port(&nodes[at])));
-        runtime.block_on(open_idle_connections(port(&nodes[at])));
+    for index in targets {
+        runtime.block_on(send_large_calls(port(&nodes[index])));
+        runtime.block_on(ask_and_never_read(port(&nodes[index])));
+        runtime.block_on(open_idle_connections(port(&nodes[index])));
     }
     // When the leader closes a forwarded connection, the follower must close its side too.
     wait_until("the follower hangs up", || {
         descriptors(&daemons[follower]) < before[1].1 + 2 * STRANGERS_MAX
     });
-    let storming = runtime.spawn(storm(port(&nodes[leader])));
+    let storm_task = runtime.spawn(storm(port(&nodes[leader])));
     wait_until("the flood is under way", || descriptors(&daemons[leader]) > before[0].1 + 200);
     let _fourth = nodes[3].start();
     let token = token(&nodes[leader], "manager");
     let joined = join(&nodes[3], &nodes[leader], &token);
     assert_eq!(joined.code, Some(0), "the first join attempt should succeed: {joined:?}");
-    let grown = [0, 1].map(|at| kib(&daemons[both[at]], "VmHWM").saturating_sub(before[at].0));
-    println!("leader and follower grew by {grown:?} KiB");
-    assert!(grown.into_iter().all(|grown| grown < GROWTH_KIB), "{grown:?} KiB");
+    let growth_kib = [0, 1].map(|index| kib(&daemons[targets[index]], "VmHWM").saturating_sub(before[index].0));
+    println!("leader and follower grew by {growth_kib:?} KiB");
+    assert!(growth_kib.into_iter().all(|growth| growth < GROWTH_KIB), "{growth_kib:?} KiB");
     // A restarted manager can also reconnect.
-    let own = id(&nodes[follower]);
+    let follower_id = id(&nodes[follower]);
     daemons.remove(follower).kill();
-    wait_listed(&nodes[leader], &own, "Down Unreachable");
-    let _again = nodes[follower].start();
-    wait_listed(&nodes[leader], &own, "Ready Reachable");
-    storming.abort();
+    wait_listed(&nodes[leader], &follower_id, "Down Unreachable");
+    let _restarted = nodes[follower].start();
+    wait_listed(&nodes[leader], &follower_id, "Ready Reachable");
+    storm_task.abort();
 }

@@ -53,8 +53,8 @@ async fn send_flood(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: 
     stream.write_all(&[PREFACE, &frame(4, 0, 0, &[]), first].concat()).await.unwrap();
     for count in 0..FLOOD {
         let frames = next(count);
-        let writing = timeout(Duration::from_secs(2), stream.write_all(&frames)).await;
-        if !writing.is_ok_and(|written| written.is_ok()) {
+        let result = timeout(Duration::from_secs(2), stream.write_all(&frames)).await;
+        if !result.is_ok_and(|written| written.is_ok()) {
             return count;
         }
     }
@@ -69,35 +69,35 @@ fn frame_floods_use_little_memory_and_block_no_one() {
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let own = credentials(&nodes[2]);
+    let credentials = credentials(&nodes[2]);
     let configs = [
-        coffer_tls::joining(&own.roots).expect("the root CA is valid"),
-        Tls::new(&own).expect("the credentials are valid").client(),
+        coffer_tls::joining(&credentials.roots).expect("the root CA is valid"),
+        Tls::new(&credentials).expect("the credentials are valid").client(),
     ];
     let before = kib(&daemons[0], "VmHWM");
-    for (who, config) in ["an unauthenticated client", "a manager"].into_iter().zip(configs) {
-        for (what, first, next) in floods() {
+    for (attacker, config) in ["an unauthenticated client", "a manager"].into_iter().zip(configs) {
+        for (label, first, next) in floods() {
             let flood = send_flood(&nodes[0], Arc::clone(&config), &first, &next);
-            let taken = runtime.block_on(flood);
-            println!("{what} from {who}: {taken} accepted");
+            let accepted = runtime.block_on(flood);
+            println!("{label} from {attacker}: {accepted} accepted");
         }
         // A client that never opens its flow-control window must stall only its own responses.
         let stalled = runtime.block_on(async {
             let mut stream = connect_tls(&nodes[0], Arc::clone(&config)).await;
-            let none = frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]);
+            let zero_window = frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]);
             let calls =
                 (0..1_000).flat_map(|count| frame(1, 5, count * 2 + 1, &[0x83, 0x86, 0x84]));
             let calls: Vec<u8> = calls.collect();
-            let all = [PREFACE, &none, &calls].concat();
-            timeout(Duration::from_secs(2), stream.write_all(&all)).await.ok();
+            let bytes = [PREFACE, &zero_window, &calls].concat();
+            timeout(Duration::from_secs(2), stream.write_all(&bytes)).await.ok();
             stream
         });
         assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
         drop(stalled);
     }
-    let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
-    println!("peak memory growth: {taken} KiB");
-    assert!(taken < MEMORY_KIB, "{taken} KiB");
+    let growth_kib = kib(&daemons[0], "VmHWM").saturating_sub(before);
+    println!("peak memory growth: {growth_kib} KiB");
+    assert!(growth_kib < MEMORY_KIB, "{growth_kib} KiB");
     assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
     assert_no_panics(&daemons);
 }
@@ -126,12 +126,12 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     let before = kib(&daemons[0], "VmHWM");
     let start = varint(1000 << 3 | 3);
     let end = varint(1000 << 3 | 4);
-    let deep = |depth| [start.repeat(depth), end.repeat(depth)].concat();
-    let no_utf8: &[u8] = &[b'a', 0xff, 0xfe, 0xc0, 0x80];
-    let text = [1, 2, 3].map(|place| field(place, no_utf8)).concat();
+    let nested_groups = |depth| [start.repeat(depth), end.repeat(depth)].concat();
+    let invalid_utf8: &[u8] = &[b'a', 0xff, 0xfe, 0xc0, 0x80];
+    let text = [1, 2, 3].map(|tag| field(tag, invalid_utf8)).concat();
     let messages = [
-        ("deep", true, deep(10_000)),
-        ("deeper", true, deep(PEER_MESSAGE_BYTES_MAX / start.len() / 2 - 1)),
+        ("deep", true, nested_groups(10_000)),
+        ("deeper", true, nested_groups(PEER_MESSAGE_BYTES_MAX / start.len() / 2 - 1)),
         ("invalid UTF-8", false, text),
         ("many fields", false, field(3, b"").repeat(30_000)),
         ("a million fields", false, field(3, b"").repeat(1 << 20)),
@@ -139,29 +139,29 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
         ("noise", true, vec![0xff; 4096]),
         ("too long", true, vec![0x78; PEER_MESSAGE_BYTES_MAX + 1]),
     ];
-    let by_nodes =
-        |who: &CallRule| matches!(who, CallRule::Managers | CallRule::Nodes | CallRule::AnyPeer);
-    for (_, _, path, _) in CALLS.iter().filter(|(.., who)| by_nodes(who)) {
+    let is_for_nodes =
+        |rule: &CallRule| matches!(rule, CallRule::Managers | CallRule::Nodes | CallRule::AnyPeer);
+    for (_, _, path, _) in CALLS.iter().filter(|(.., rule)| is_for_nodes(rule)) {
         let is_large = WITH_LARGE.contains(path);
-        let fits = |message: &[u8]| is_large || message.len() <= SMALL_BYTES;
-        for (what, is_broken, message) in messages.iter().filter(|(.., message)| fits(message)) {
+        let is_within_limit = |message: &[u8]| is_large || message.len() <= SMALL_BYTES;
+        for (label, is_broken, message) in messages.iter().filter(|(.., message)| is_within_limit(message)) {
             if *path == LISTEN_SUBSCRIPTIONS && !is_broken {
                 continue;
             }
-            let answer = if *path == SESSION && !is_broken {
+            let response = if *path == SESSION && !is_broken {
                 impostor.first_response(&nodes[0], path, message.clone())
             } else {
                 impostor.send(&nodes[0], path, vec![message.clone()])
             };
             // Unknown fields are ignored, so a message that decodes may be accepted.
-            let code = answer.map_or_else(|status| status.code(), |_| Code::Ok);
-            assert_ne!(code, Code::DeadlineExceeded, "{path}, {what}");
-            assert!(!is_broken || code != Code::Ok, "{path}, {what}");
+            let code = response.map_or_else(|status| status.code(), |_| Code::Ok);
+            assert_ne!(code, Code::DeadlineExceeded, "{path}, {label}");
+            assert!(!is_broken || code != Code::Ok, "{path}, {label}");
         }
     }
-    let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
-    println!("peak memory growth: {taken} KiB");
-    assert!(taken < MEMORY_KIB, "{taken} KiB");
+    let growth_kib = kib(&daemons[0], "VmHWM").saturating_sub(before);
+    println!("peak memory growth: {growth_kib} KiB");
+    assert!(growth_kib < MEMORY_KIB, "{growth_kib} KiB");
     assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
     assert_no_panics(&daemons);
 }
@@ -178,19 +178,19 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let nodes = nodes::<2>();
     let [manager, worker] = &nodes;
     let daemon = manager.start_cluster();
-    let _working = worker.start();
+    let _worker_daemon = worker.start();
     join(worker, manager, &token(manager, "worker")).assert_ok();
-    let own = membership(manager);
+    let membership = membership(manager);
     let unknown_node = NodeId::from_entropy([9; 17]);
     let stolen = StolenRoot::of(manager);
-    let cluster = own.cluster.as_str();
+    let cluster = membership.cluster.as_str();
     let forged = stolen.manager(cluster, unknown_node.as_str());
-    let short = stolen.manager_for(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
-    let admit = "/coffer.v1.Managers/Admit";
+    let short_lived = stolen.manager_for(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
+    let admit_path = "/coffer.v1.Managers/Admit";
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    for (who, credentials, path, length, most_kib) in [
-        ("the root CA key", forged, admit, 16 << 20, 32 << 10),
-        (EXPIRED, short, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
+    for (attacker, credentials, path, length, max_kib) in [
+        ("the root CA key", forged, admit_path, 16 << 20, 32 << 10),
+        (EXPIRED, short_lived, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
         (
             "a worker",
             credentials(worker),
@@ -201,17 +201,17 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     ] {
         let before = kib(&daemon, "VmRSS");
         let config = Tls::new(&credentials).expect("the credentials are valid").client();
-        let taken = runtime.block_on(async {
+        let accepted = runtime.block_on(async {
             let stream = connect_tls(manager, config).await;
-            if who == EXPIRED {
+            if attacker == EXPIRED {
                 tokio::time::sleep(2 * EXPIRES_AFTER).await;
             }
             timeout(Duration::from_secs(5), flood_with_data(stream, path, 150, length, 600 << 20))
                 .await
         });
-        let more = kib(&daemon, "VmHWM").saturating_sub(before);
-        println!("{who}: {taken:?} bytes accepted, memory grew by {more} KiB");
-        assert!(more < most_kib, "{who}: {more} KiB");
+        let growth_kib = kib(&daemon, "VmHWM").saturating_sub(before);
+        println!("{attacker}: {accepted:?} bytes accepted, memory grew by {growth_kib} KiB");
+        assert!(growth_kib < max_kib, "{attacker}: {growth_kib} KiB");
     }
     manager.secret("after", b"value");
     assert_no_panics(&[daemon]);

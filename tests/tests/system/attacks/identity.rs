@@ -8,19 +8,19 @@ use tonic::{Code, Status};
 
 use super::{Empty, wait_settled};
 
-fn code(answer: Result<Vec<u8>, Status>) -> Code {
-    answer.map_or_else(|status| status.code(), |_| Code::Ok)
+fn code(response: Result<Vec<u8>, Status>) -> Code {
+    response.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// Asserts that each node in `by` rejects every call whose access rule is not in `may`.
-fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[CallRule]) {
-    for (_, _, path, who) in CALLS.iter().filter(|(.., who)| !may.contains(who)) {
-        for node in by {
+/// Asserts that each node in `nodes` rejects every call whose access rule is not in `allowed`.
+fn assert_shut_out(impostor: &Impostor, nodes: &[&Node], allowed: &[CallRule]) {
+    for (_, _, path, rule) in CALLS.iter().filter(|(.., rule)| !allowed.contains(rule)) {
+        for node in nodes {
             let call = || code(impostor.call(node, path, &Empty {}));
             // A node's connections are closed when it loses a permission, so retry a call that was
             // in flight.
             let code = Some(call()).filter(|code| *code != Code::Unknown).unwrap_or_else(call);
-            assert_eq!(code, Code::PermissionDenied, "{path}, for {who:?}");
+            assert_eq!(code, Code::PermissionDenied, "{path}, for {rule:?}");
         }
     }
 }
@@ -42,24 +42,24 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
         &[CallRule::Managers, CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer],
     );
     nodes[0].coffer(&["node", "demote", &impostor.id()]).assert_ok();
-    let left = [&nodes[0], &nodes[1]];
-    for node in left {
+    let remaining = [&nodes[0], &nodes[1]];
+    for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
         // A read brings this manager up to date.
         listed(node, &impostor.id());
     }
-    assert_shut_out(&impostor, &left, &[CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer]);
-    for node in left {
-        let admitted = code(impostor.call(node, "/coffer.v1.Managers/Admit", &Empty {}));
-        assert_eq!(admitted, Code::PermissionDenied);
+    assert_shut_out(&impostor, &remaining, &[CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer]);
+    for node in remaining {
+        let admit_code = code(impostor.call(node, "/coffer.v1.Managers/Admit", &Empty {}));
+        assert_eq!(admit_code, Code::PermissionDenied);
     }
     daemons.pop().expect("three daemons were started").kill();
     wait_listed(&nodes[0], &impostor.id(), "Down");
     nodes[0].coffer(&["node", "rm", &impostor.id()]).assert_ok();
-    for node in left {
+    for node in remaining {
         assert!(listed(node, &impostor.id()).is_empty());
     }
-    assert_shut_out(&impostor, &left, &[CallRule::AnyPeer]);
+    assert_shut_out(&impostor, &remaining, &[CallRule::AnyPeer]);
 }
 
 // Covers case 12 in docs/attacks.md.
@@ -71,12 +71,12 @@ fn claimed_sender_must_match_the_certificate() {
     let impostor = Impostor::of(&nodes[2]);
     let other = Impostor::of(&nodes[1]);
     let honest = impostor.envelope(&nodes[0]);
-    let read =
+    let read_index =
         |envelope| impostor.call_as(&nodes[0], envelope, "/coffer.v1.Raft/ReadIndex", &Empty {});
-    assert!(!matches!(code(read(&honest)), Code::PermissionDenied | Code::Internal));
-    let mut lie = honest.clone();
-    lie.from = other.raft_id().to_string();
-    assert_eq!(code(read(&lie)), Code::PermissionDenied);
+    assert!(!matches!(code(read_index(&honest)), Code::PermissionDenied | Code::Internal));
+    let mut forged = honest.clone();
+    forged.from = other.raft_id().to_string();
+    assert_eq!(code(read_index(&forged)), Code::PermissionDenied);
 }
 
 // Covers case 41 in docs/attacks.md.
@@ -87,19 +87,19 @@ fn calls_with_wrong_cluster_epoch_or_recipient_are_rejected() {
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
     let honest = impostor.envelope(&nodes[0]);
-    let with = |change: fn(&mut coffer_tests::impostor::Envelope)| {
+    let altered = |change: fn(&mut coffer_tests::impostor::Envelope)| {
         let mut envelope = honest.clone();
         change(&mut envelope);
         envelope
     };
     for envelope in [
-        with(|envelope| envelope.cluster = "a".repeat(25)),
-        with(|envelope| envelope.cluster.clear()),
-        with(|envelope| envelope.epoch = "77".to_owned()),
-        with(|envelope| envelope.epoch = "-1".to_owned()),
-        with(|envelope| envelope.to = "77".to_owned()),
-        with(|envelope| envelope.from = envelope.to.clone()),
-        with(|envelope| envelope.from = "many".to_owned()),
+        altered(|envelope| envelope.cluster = "a".repeat(25)),
+        altered(|envelope| envelope.cluster.clear()),
+        altered(|envelope| envelope.epoch = "77".to_owned()),
+        altered(|envelope| envelope.epoch = "-1".to_owned()),
+        altered(|envelope| envelope.to = "77".to_owned()),
+        altered(|envelope| envelope.from = envelope.to.clone()),
+        altered(|envelope| envelope.from = "many".to_owned()),
     ] {
         for path in ["Vote", "Heartbeat", "ReadIndex", "Propose", "HandOver"] {
             let path = format!("/coffer.v1.Raft/{path}");

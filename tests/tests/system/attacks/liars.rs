@@ -14,10 +14,10 @@ use super::{Empty, wait_settled};
 
 const FORCE: [&str; 4] = ["cluster", "init", "--force-new-cluster", "--yes"];
 
-fn remove(by: &Node, node_id: &str) {
-    wait_for_write(by);
-    by.coffer(&["node", "demote", node_id]).succeeded();
-    by.coffer(&["node", "rm", "--force", node_id]).succeeded();
+fn remove(manager: &Node, node_id: &str) {
+    wait_for_write(manager);
+    manager.coffer(&["node", "demote", node_id]).succeeded();
+    manager.coffer(&["node", "rm", "--force", node_id]).succeeded();
 }
 
 /// Removes managers 3 and up while manager 2 is down and managers 0 and 1 keep running. The removed
@@ -35,8 +35,8 @@ fn removed_unseen(
         daemons.remove(2).kill();
         let addr = node.address().unwrap();
         let reply = [field(1, impostor.id().as_bytes()), field(2, addr.as_bytes()), lie()];
-        let answers = [("/coffer.v1.Peers/Probe", reply.concat())];
-        let server = impostor.serve_as_peer(addr, &answers);
+        let responses = [("/coffer.v1.Peers/Probe", reply.concat())];
+        let server = impostor.serve_as_peer(addr, &responses);
         (impostor, server)
     });
     let liars = liars.collect();
@@ -55,8 +55,8 @@ fn accusing(nodes: &[Node]) -> Vec<u8> {
 
 /// Returns the status code of a call that any accepted member may make.
 fn read_index(impostor: &Impostor, to: &Node) -> Code {
-    let answer = impostor.call(to, "/coffer.v1.Raft/ReadIndex", &Empty {});
-    answer.map_or_else(|status| status.code(), |_| Code::Ok)
+    let response = impostor.call(to, "/coffer.v1.Raft/ReadIndex", &Empty {});
+    response.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
 #[test]
@@ -120,22 +120,22 @@ fn planted_data_key_is_unused_after_manager_removal() {
     let victim = &nodes[0];
     let impostor = Impostor::of(&nodes[1]);
     victim.secret("before", b"value");
-    let planted = [7; 32];
+    let planted_key = [7; 32];
     let vote = field(1, &[number(2, impostor.raft_id()), number(3, 1)].concat());
-    let key = field(5, &[number(1, u32::MAX.into()), field(2, &planted)].concat());
+    let key = field(5, &[number(1, u32::MAX.into()), field(2, &planted_key)].concat());
     impostor.exchange(victim, "/coffer.v1.Raft/Append", vec![[vote, key].concat()]).unwrap();
     let newest = KeyFiles::of(victim).keyring.newest().epoch;
     assert_eq!(newest.0, u32::MAX, "the key was planted");
-    let others = || {
-        let ring = KeyFiles::of(victim).keyring;
-        let others = ring.epochs().filter(|epoch| ring.key(*epoch).unwrap().bytes != &planted);
-        others.collect::<Vec<_>>()
+    let other_epochs = || {
+        let keyring = KeyFiles::of(victim).keyring;
+        let epochs = keyring.epochs().filter(|epoch| keyring.key(*epoch).unwrap().bytes != &planted_key);
+        epochs.collect::<Vec<_>>()
     };
-    let is_replaced = |old: &[_]| matches!(&others()[..], [new] if !old.contains(new));
-    let old = others();
+    let is_replaced = |old: &[_]| matches!(&other_epochs()[..], [new] if !old.contains(new));
+    let old = other_epochs();
     victim.coffer(&["node", "demote", &impostor.id()]).succeeded();
     wait_until("the removal generates a new data key", || is_replaced(&old));
-    let old = others();
+    let old = other_epochs();
     victim.coffer(&["cluster", "rotate-keys"]).succeeded();
     wait_until("a rotation on a single manager generates a new data key", || is_replaced(&old));
     daemons.into_iter().for_each(Daemon::kill);
@@ -148,9 +148,9 @@ fn follower_cannot_change_another_managers_peer_keys() {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
-    let lead = leader(&nodes.each_ref());
-    let impostor = Impostor::of(&nodes[(lead + 1) % 3]);
-    let victim = &nodes[(lead + 2) % 3];
+    let leader_index = leader(&nodes.each_ref());
+    let impostor = Impostor::of(&nodes[(leader_index + 1) % 3]);
+    let victim = &nodes[(leader_index + 2) % 3];
     let old = peer_keys(victim).unwrap().current.pin().0;
     let new = [7; 32];
     let keys = [field(1, &old), field(2, &new)].concat();
@@ -160,7 +160,7 @@ fn follower_cannot_change_another_managers_peer_keys() {
     let confirm_key = field(5, &new);
     for change in [admit, add_key, confirm_key] {
         let request = field(1, &field(130, &[seat.clone(), change].concat()));
-        let answer = impostor.send(&nodes[lead], "/coffer.v1.Raft/Propose", vec![request]);
-        assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied);
+        let response = impostor.send(&nodes[leader_index], "/coffer.v1.Raft/Propose", vec![request]);
+        assert_eq!(response.unwrap_err().code(), Code::PermissionDenied);
     }
 }

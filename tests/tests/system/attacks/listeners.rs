@@ -56,31 +56,31 @@ fn connect_nonblocking(address: SocketAddrV4) -> TcpStream {
 #[test]
 fn half_open_connections_exhaust_neither_memory_nor_slots() {
     let nodes = nodes::<4>();
-    let storm = storm();
+    let connections = storm();
     let mut daemons = form(&nodes[..3]);
     wait_settled(&nodes[..3]);
     let address =
         nodes[0].address().expect("the node has an address").parse().expect("the address is valid");
     let before = kib(&daemons[0], "VmRSS");
-    let silent: Vec<_> = (0..storm).map(|_| connect_nonblocking(address)).collect();
-    for (count, stream) in silent.iter().enumerate() {
-        if count % 2 == 1 {
+    let streams: Vec<_> = (0..connections).map(|_| connect_nonblocking(address)).collect();
+    for (index, stream) in streams.iter().enumerate() {
+        if index % 2 == 1 {
             // Send a truncated handshake record. Connections that are still in the backlog never
             // send it.
             (&*stream).write_all(&[0x16, 3, 1, 2, 0, 1, 0]).ok();
         }
     }
-    println!("{} half-open connections", silent.len());
-    let taken = kib(&daemons[0], "VmRSS").saturating_sub(before);
-    assert!(taken < 64 << 10, "{taken} KiB");
+    println!("{} half-open connections", streams.len());
+    let growth_kib = kib(&daemons[0], "VmRSS").saturating_sub(before);
+    assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     // Connected managers are unaffected, and a new one can join.
-    let three = [&nodes[0], &nodes[1], &nodes[2]];
-    assert_serving(&three, &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
+    let managers = [&nodes[0], &nodes[1], &nodes[2]];
+    assert_serving(&managers, &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
     let _fourth = nodes[3].start();
     let token = token(&nodes[0], "manager");
     wait_until("a fourth manager joins", || join(&nodes[3], &nodes[0], &token).code == Some(0));
-    drop(silent);
-    assert_serving(&three, &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
+    drop(streams);
+    assert_serving(&managers, &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
 }
 
 /// A daemon with no free file descriptors cannot accept connections, but must recover when some are
@@ -103,22 +103,22 @@ fn daemon_recovers_from_descriptor_exhaustion() {
     }
     let daemon = Daemon::start(&node, limited);
     node.coffer(&["cluster", "init"]).assert_ok();
-    let open = || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count);
-    let mut taken = Vec::new();
+    let open_descriptors = || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count);
+    let mut connections = Vec::new();
     wait_until("there are no descriptors left", || {
-        taken.extend(UnixStream::connect(node.socket()));
-        open() >= DESCRIPTORS
+        connections.extend(UnixStream::connect(node.socket()));
+        open_descriptors() >= DESCRIPTORS
     });
     // Keep connecting. The last connection may have taken the final descriptor, in which case only
     // the next accept fails.
     wait_until("the daemon logs the failed accept", || {
-        let says_so = daemon.log().contains("cannot accept a connection");
-        if !says_so {
-            taken.extend(UnixStream::connect(node.socket()));
+        let is_logged = daemon.log().contains("cannot accept a connection");
+        if !is_logged {
+            connections.extend(UnixStream::connect(node.socket()));
         }
-        says_so
+        is_logged
     });
-    drop(taken);
+    drop(connections);
     wait_until("the daemon serves requests again", || {
         node.coffer(&["config", "ls"]).code == Some(0)
     });

@@ -34,8 +34,8 @@ fn term(node: &Node) -> u64 {
 /// Asserts that every manager call from this impostor is rejected.
 fn assert_all_calls_denied(impostor: &Impostor, node: &Node, raft_id: u64) {
     let envelope = Envelope { from: raft_id.to_string(), ..impostor.envelope(node) };
-    let led = impostor.call_as(node, &envelope, HEARTBEAT, &leader_heartbeat(raft_id));
-    assert_eq!(led.expect_err("the heartbeat is rejected").code(), Code::PermissionDenied);
+    let response = impostor.call_as(node, &envelope, HEARTBEAT, &leader_heartbeat(raft_id));
+    assert_eq!(response.expect_err("the heartbeat is rejected").code(), Code::PermissionDenied);
     for path in [
         "/coffer.v1.Raft/Vote",
         "/coffer.v1.Raft/Append",
@@ -65,15 +65,15 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let stolen = StolenRoot::of(&nodes[0]);
-    let own = membership(&nodes[0]);
-    let unknown = NodeId::from_entropy([5; 17]);
-    let elsewhere = ClusterId::from_entropy([6; 17]);
+    let membership = membership(&nodes[0]);
+    let unknown_node = NodeId::from_entropy([5; 17]);
+    let other_cluster = ClusterId::from_entropy([6; 17]);
     let forged = [
-        stolen.manager(own.cluster.as_str(), unknown.as_str()),
+        stolen.manager(membership.cluster.as_str(), unknown_node.as_str()),
         // A certificate from the same root CA for a manager of a different cluster.
-        stolen.manager(elsewhere.as_str(), own.node.as_str()),
+        stolen.manager(other_cluster.as_str(), membership.node.as_str()),
     ];
-    for (credentials, raft_id) in forged.iter().zip([77, own.raft_id]) {
+    for (credentials, raft_id) in forged.iter().zip([77, membership.raft_id]) {
         let impostor = Impostor::with(&nodes[1], credentials);
         let on_peer_link =
             Impostor::with(&nodes[1], credentials).with_peer_key(&PeerKey::generate().unwrap());
@@ -105,35 +105,35 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     wait_settled(&nodes);
-    let off = &nodes[2];
-    let gone = &nodes[3];
-    let impostor = Impostor::of(gone);
-    let gone_id = id(gone);
-    let disk = credentials(gone);
+    let offline = &nodes[2];
+    let removed = &nodes[3];
+    let impostor = Impostor::of(removed);
+    let removed_id = id(removed);
+    let stolen = credentials(removed);
     daemons[2].take().expect("the daemon is running").kill();
-    demote(&nodes[0], &gone_id);
+    demote(&nodes[0], &removed_id);
     daemons[3].take().expect("the daemon is running").kill();
-    wait_listed(&nodes[0], &gone_id, "Down");
-    nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
+    wait_listed(&nodes[0], &removed_id, "Down");
+    nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
     // The attacker's server implements no calls, so it looks like a manager that runs an older
     // version.
-    let _false = Impostor::serve(&disk, gone.address().expect("the node has an address"), &[]);
-    daemons[2] = Some(off.start());
-    let envelope = impostor.envelope(off);
+    let _fake_manager = Impostor::serve(&stolen, removed.address().expect("the node has an address"), &[]);
+    daemons[2] = Some(offline.start());
+    let envelope = impostor.envelope(offline);
     let mut tries = 0;
     wait_until("the restarted manager has rejoined the other voters", || {
-        let led =
-            impostor.call_as(off, &envelope, HEARTBEAT, &leader_heartbeat(impostor.raft_id()));
-        let code = led.expect_err("the removed manager's heartbeat is rejected").code();
+        let response =
+            impostor.call_as(offline, &envelope, HEARTBEAT, &leader_heartbeat(impostor.raft_id()));
+        let code = response.expect_err("the removed manager's heartbeat is rejected").code();
         assert!(
             matches!(code, Code::PermissionDenied | Code::Unknown | Code::Unavailable),
             "{code}"
         );
         tries += 1;
-        voters(off) == 3
+        voters(offline) == 3
     });
-    assert!(tries > 0 && term(off) < FAR_TERM);
-    off.secret("after", b"value");
+    assert!(tries > 0 && term(offline) < FAR_TERM);
+    offline.secret("after", b"value");
 }
 
 /// The removed manager's certificate remains valid for weeks.
@@ -147,18 +147,18 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
     let daemon = worker.start();
     join(worker, &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let worker_id = worker.coffer(&["info", "--format", "{{.Swarm.NodeID}}"]);
-    let gone = &nodes[1];
-    let gone_id = id(gone);
-    let disk = credentials(gone);
+    let removed = &nodes[1];
+    let removed_id = id(removed);
+    let stolen = credentials(removed);
     wait_until("the worker knows both managers", || {
-        worker.coffer(&["status"]).code == Some(0) && leader(&[&nodes[0], gone]) < 2
+        worker.coffer(&["status"]).code == Some(0) && leader(&[&nodes[0], removed]) < 2
     });
     daemon.stop();
-    demote(&nodes[0], &gone_id);
+    demote(&nodes[0], &removed_id);
     managers.pop().expect("two daemons were started").kill();
-    let addr = gone.address().expect("the node has an address");
-    let answers = [(SESSION, Vec::new())];
-    let false_manager = Impostor::serve(&disk, addr, &answers);
+    let addr = removed.address().expect("the node has an address");
+    let responses = [(SESSION, Vec::new())];
+    let fake_manager = Impostor::serve(&stolen, addr, &responses);
     for _ in 0..4 {
         // Restart the worker several times, because it picks the first manager to contact at
         // random.
@@ -166,8 +166,8 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
         wait_until("the worker has a session", || worker.coffer(&["status"]).code == Some(0));
         daemon.stop();
     }
-    let heard = false_manager.received();
-    assert!(heard.iter().all(|path| path == LIST), "{heard:?} {worker_id:?}");
+    let received = fake_manager.received();
+    assert!(received.iter().all(|path| path == LIST), "{received:?} {worker_id:?}");
 }
 
 /// The old root CA key is on every manager's disk, so it must become useless too.
@@ -179,22 +179,22 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     let mut managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
-    let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
+    let suggests_rotation = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
-    assert!(!asks(&nodes[0]));
-    let gone = &nodes[1];
-    let own = membership(&nodes[0]);
-    let gone_id = id(gone);
-    let disk = Impostor::of(gone);
-    demote(&nodes[0], &gone_id);
+    assert!(!suggests_rotation(&nodes[0]));
+    let removed = &nodes[1];
+    let membership = membership(&nodes[0]);
+    let removed_id = id(removed);
+    let disk_thief = Impostor::of(removed);
+    demote(&nodes[0], &removed_id);
     managers.pop().expect("two daemons were started").kill();
-    wait_listed(&nodes[0], &gone_id, "Down");
-    nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
-    assert!(asks(&nodes[0]), "status should recommend a rotation until one is done");
+    wait_listed(&nodes[0], &removed_id, "Down");
+    nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
+    assert!(suggests_rotation(&nodes[0]), "status should recommend a rotation until one is done");
     assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate", "-q"]).code, Some(0));
-    assert!(!asks(&nodes[0]));
-    let forged = stolen.manager(own.cluster.as_str(), own.node.as_str());
-    for impostor in [&disk, &Impostor::with(&nodes[0], &forged)] {
+    assert!(!suggests_rotation(&nodes[0]));
+    let forged = stolen.manager(membership.cluster.as_str(), membership.node.as_str());
+    for impostor in [&disk_thief, &Impostor::with(&nodes[0], &forged)] {
         // The TLS handshake must fail, before the call is even checked for permission.
         let refused = impostor.call(&nodes[0], LIST, &Empty {}).expect_err("the call is rejected");
         assert_ne!(refused.code(), Code::PermissionDenied, "{refused}");
@@ -213,28 +213,28 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
 fn join_token_is_not_sent_to_a_substituted_manager() {
     let nodes = nodes::<3>();
     let mut managers = form(&nodes[..2]);
-    let gone = &nodes[1];
-    let disk = credentials(&nodes[1]);
-    demote(&nodes[0], &id(gone));
+    let removed = &nodes[1];
+    let stolen = credentials(&nodes[1]);
+    demote(&nodes[0], &id(removed));
     managers.pop().expect("two daemons were started").kill();
-    let addr = gone.address().expect("the node has an address").to_owned();
-    let false_manager = Impostor::serve(&disk, &addr, &[]);
-    let honest = nodes[0].address().expect("the node has an address").to_owned();
+    let addr = removed.address().expect("the node has an address").to_owned();
+    let fake_manager = Impostor::serve(&stolen, &addr, &[]);
+    let honest_addr = nodes[0].address().expect("the node has an address").to_owned();
     let count = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&count);
-    let between = proxy(move |number| {
-        counted.fetch_add(1, Ordering::SeqCst);
-        if number == 0 { honest.clone() } else { addr.clone() }
+    let counter = Arc::clone(&count);
+    let proxy_addr = proxy(move |index| {
+        counter.fetch_add(1, Ordering::SeqCst);
+        if index == 0 { honest_addr.clone() } else { addr.clone() }
     });
-    let between = between.expect("a port is free");
+    let proxy_addr = proxy_addr.expect("a port is free");
     let _daemon = nodes[2].start();
     let token = token(&nodes[0], "worker");
-    let joined = nodes[2].coffer(&["cluster", "join", "--token", &token, &between]);
+    let joined = nodes[2].coffer(&["cluster", "join", "--token", &token, &proxy_addr]);
     assert_eq!(joined.code, Some(1), "{joined:?}");
     assert!(joined.stderr.contains("has an unknown key"), "{joined:?}");
     assert!(count.load(Ordering::SeqCst) > 1, "the node was never routed to the second manager");
     // The node only asks for the manager list, to check whether the first manager has rotated its
     // key. It sends no token.
-    let heard = false_manager.received();
-    assert!(heard.iter().all(|path| path == LIST), "{heard:?}");
+    let received = fake_manager.received();
+    assert!(received.iter().all(|path| path == LIST), "{received:?}");
 }

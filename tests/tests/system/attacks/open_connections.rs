@@ -21,8 +21,8 @@ use super::wait_settled;
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Connects to each node in `to` with a node certificate.
-fn connected(runtime: &Runtime, own: &Credentials, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
-    let tls = Tls::new(own).expect("the credentials are valid");
+fn connected(runtime: &Runtime, credentials: &Credentials, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
+    let tls = Tls::new(credentials).expect("the credentials are valid");
     let connect = async |node: &Node| {
         let stream =
             TcpStream::connect(node.address().expect("the node has an address")).await.unwrap();
@@ -47,22 +47,22 @@ fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStre
 /// Waits until all streams are closed, and asserts that this happened promptly.
 #[track_caller]
 fn closed(runtime: &Runtime, streams: &mut [TlsStream<TcpStream>], since: Instant) {
-    let took = streams.iter_mut().map(|stream| {
+    let durations = streams.iter_mut().map(|stream| {
         assert!(is_closed(runtime, stream, WAIT_TIMEOUT), "the connection stayed open");
         since.elapsed()
     });
-    let took: Vec<_> = took.collect();
-    println!("closed after {took:?}");
-    assert!(took.iter().any(|took| *took < CLOSED_WITHIN), "closed after {took:?}");
+    let durations: Vec<_> = durations.collect();
+    println!("closed after {durations:?}");
+    assert!(durations.iter().any(|elapsed| *elapsed < CLOSED_WITHIN), "closed after {durations:?}");
 }
 
 /// Returns whether the peer closes the stream within the given time.
-fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, within: Duration) -> bool {
-    let hung_up = async {
+fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, timeout: Duration) -> bool {
+    let drain = async {
         let mut bytes = [0; 1024];
         while stream.read(&mut bytes).await.is_ok_and(|count| count > 0) {}
     };
-    runtime.block_on(async { tokio::time::timeout(within, hung_up).await.is_ok() })
+    runtime.block_on(async { tokio::time::timeout(timeout, drain).await.is_ok() })
 }
 
 // Covers cases 14, 15, C26 in docs/attacks.md.
@@ -73,28 +73,28 @@ fn demotion_and_removal_close_connections_on_every_manager() {
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let runtime = Runtime::new().unwrap();
-    let left = [&nodes[0], &nodes[1]];
-    let gone = id(&nodes[2]);
-    let mut as_manager = linked(&runtime, &nodes[2], &left);
-    let mut stays = linked(&runtime, &nodes[1], &[&nodes[0]]);
-    nodes[0].coffer(&["node", "demote", &gone]).assert_ok();
-    let demoted = Instant::now();
-    closed(&runtime, &mut as_manager, demoted);
+    let remaining = [&nodes[0], &nodes[1]];
+    let node_id = id(&nodes[2]);
+    let mut manager_links = linked(&runtime, &nodes[2], &remaining);
+    let mut other_link = linked(&runtime, &nodes[1], &[&nodes[0]]);
+    nodes[0].coffer(&["node", "demote", &node_id]).assert_ok();
+    let demoted_at = Instant::now();
+    closed(&runtime, &mut manager_links, demoted_at);
     assert!(
-        !is_closed(&runtime, &mut stays[0], Duration::from_millis(300)),
+        !is_closed(&runtime, &mut other_link[0], Duration::from_millis(300)),
         "another node's link was closed"
     );
     // From here on, the node connects as a worker.
-    let mut as_worker = connected(&runtime, &impostor::credentials(&nodes[2]), &left);
-    for stream in &mut as_worker {
+    let mut worker_streams = connected(&runtime, &impostor::credentials(&nodes[2]), &remaining);
+    for stream in &mut worker_streams {
         assert!(
             !is_closed(&runtime, stream, Duration::from_millis(300)),
             "the worker's connection was closed"
         );
     }
     daemons.pop().expect("three daemons were started").kill();
-    wait_listed(left[0], &gone, "Down");
-    wait_until("the node is removed", || left[0].coffer(&["node", "rm", &gone]).code == Some(0));
-    let removed = Instant::now();
-    closed(&runtime, &mut as_worker, removed);
+    wait_listed(remaining[0], &node_id, "Down");
+    wait_until("the node is removed", || remaining[0].coffer(&["node", "rm", &node_id]).code == Some(0));
+    let removed_at = Instant::now();
+    closed(&runtime, &mut worker_streams, removed_at);
 }

@@ -8,29 +8,29 @@ use coffer_tests::cluster::{form, join, nodes, token};
 use coffer_tests::{Node, needs, wait_until};
 
 /// Runs an OpenSSL handshake with a manager's node port, trusting only `root`.
-fn handshake(node: &Node, root: &Path, more: &[&str]) -> Output {
+fn handshake(node: &Node, root: &Path, extra_args: &[&str]) -> Output {
     let addr = node.address().expect("the node has an address");
     let mut openssl = Command::new("openssl");
     openssl.args(["s_client", "-connect", addr, "-alpn", "h2", "-verify_return_error"]);
     openssl.args(["-no-CApath", "-no-CAstore", "-CAfile"]).arg(root);
-    openssl.args(more).stdin(Stdio::null()).output().unwrap()
+    openssl.args(extra_args).stdin(Stdio::null()).output().unwrap()
 }
 
 /// Runs all handshake checks.
 #[track_caller]
 fn check_with_openssl(node: &Node, root: &Path) {
     for name in ["swarm-manager", "swarm-ca"] {
-        let strict = ["-x509_strict", "-purpose", "sslserver", "-verify_hostname", name];
-        let shaken = handshake(node, root, &strict);
-        let output = String::from_utf8_lossy(&shaken.stdout);
-        assert!(output.contains("Verification: OK"), "{shaken:?}");
-        assert!(output.contains("TLSv1.3") && output.contains("ALPN protocol: h2"), "{output}");
+        let strict_args = ["-x509_strict", "-purpose", "sslserver", "-verify_hostname", name];
+        let output = handshake(node, root, &strict_args);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(stdout.contains("Verification: OK"), "{output:?}");
+        assert!(stdout.contains("TLSv1.3") && stdout.contains("ALPN protocol: h2"), "{stdout}");
     }
-    let other = ["-x509_strict", "-verify_hostname", "swarm-worker"];
-    let refused = handshake(node, root, &other);
+    let worker_args = ["-x509_strict", "-verify_hostname", "swarm-worker"];
+    let refused = handshake(node, root, &worker_args);
     assert!(!refused.status.success(), "a manager should not verify as a worker: {refused:?}");
-    for older in [["-tls1_2"], ["-no_tls1_3"]] {
-        let refused = handshake(node, root, &older);
+    for old_version in [["-tls1_2"], ["-no_tls1_3"]] {
+        let refused = handshake(node, root, &old_version);
         assert!(!refused.status.success(), "only TLS 1.3 should be accepted: {refused:?}");
     }
 }
@@ -49,29 +49,29 @@ fn strict_openssl_trusts_manager_certificates() {
     needs::programs(&["openssl"]);
     let nodes = nodes::<3>();
     let managers = &nodes[..2];
-    let late = &nodes[2];
+    let joiner = &nodes[2];
     let _daemons = form(managers);
-    let _late = late.start();
+    let _joiner_daemon = joiner.start();
     let [certificate, key] = OTHER.map(|(name, text)| {
         let path = nodes[0].scratch().path(name);
         std::fs::write(&path, text).expect("the file is writable");
         path.to_str().expect("test paths are UTF-8").to_owned()
     });
-    let brought = ["--ca-cert", certificate.as_str(), "--ca-key", key.as_str()];
-    for change in [&[][..], &brought, &["--compromised"]] {
-        let before = token(&nodes[0], "worker");
-        let began = Instant::now();
+    let external_ca = ["--ca-cert", certificate.as_str(), "--ca-key", key.as_str()];
+    for change in [&[][..], &external_ca, &["--compromised"]] {
+        let old_token = token(&nodes[0], "worker");
+        let start = Instant::now();
         if !change.is_empty() {
-            let rotate = ["cluster", "ca", "--rotate", "-q"];
-            let run = nodes[0].coffer(&[&rotate[..], change].concat());
+            let rotate_args = ["cluster", "ca", "--rotate", "-q"];
+            let run = nodes[0].coffer(&[&rotate_args[..], change].concat());
             assert_eq!(run.code, Some(0), "{run:?}");
-            assert!(began.elapsed() < Duration::from_mins(1), "{:?}", began.elapsed());
-            let refused = join(late, &nodes[0], &before);
+            assert!(start.elapsed() < Duration::from_mins(1), "{:?}", start.elapsed());
+            let refused = join(joiner, &nodes[0], &old_token);
             assert!(refused.stderr.contains("does not match fingerprint"), "{refused:?}");
         }
         wait_until("both managers show the same root CA", || {
-            let shown = managers.iter().map(|node| node.coffer(&["cluster", "ca"]).assert_ok());
-            shown.collect::<std::collections::BTreeSet<_>>().len() == 1
+            let roots = managers.iter().map(|node| node.coffer(&["cluster", "ca"]).assert_ok());
+            roots.collect::<std::collections::BTreeSet<_>>().len() == 1
         });
         let root = nodes[0].scratch().path("root.pem");
         std::fs::write(&root, nodes[0].coffer(&["cluster", "ca"]).assert_ok())

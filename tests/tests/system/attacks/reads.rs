@@ -26,10 +26,10 @@ fn damage(node: &Node) {
             continue;
         }
         for block in DAMAGED {
-            let at = block * BLOCK + 1_234;
+            let offset = block * BLOCK + 1_234;
             let mut byte = [0];
-            file.read_exact_at(&mut byte, at).unwrap();
-            file.write_all_at(&[byte[0] ^ 0x55], at).unwrap();
+            file.read_exact_at(&mut byte, offset).unwrap();
+            file.write_all_at(&[byte[0] ^ 0x55], offset).unwrap();
         }
     }
 }
@@ -43,38 +43,38 @@ fn count(node: &Node) -> usize {
 fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
     let mut daemons: Vec<_> = form(nodes).into_iter().map(Some).collect();
     wait_settled(nodes);
-    let away = (leader(&nodes.each_ref()) + 1) % 3;
-    daemons[away].take().unwrap().kill();
-    let left = [(away + 1) % 3, (away + 2) % 3];
+    let offline = (leader(&nodes.each_ref()) + 1) % 3;
+    daemons[offline].take().unwrap().kill();
+    let remaining = [(offline + 1) % 3, (offline + 2) % 3];
     for number in 0..SECRETS {
-        nodes[left[0]].secret(&format!("secret-{number}"), &vec![b'v'; SECRET_BYTES]);
+        nodes[remaining[0]].secret(&format!("secret-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
-    let lead = left[leader(&left.map(|one| &nodes[one]))];
-    let other = (lead + away) * 2 % 3;
-    damage(&nodes[lead]);
-    daemons[away] = Some(nodes[away].start());
-    let damaged = daemons[lead].as_mut().unwrap();
-    let mut has_ended = false;
+    let leader_index = remaining[leader(&remaining.map(|index| &nodes[index]))];
+    let follower = (leader_index + offline) * 2 % 3;
+    damage(&nodes[leader_index]);
+    daemons[offline] = Some(nodes[offline].start());
+    let damaged = daemons[leader_index].as_mut().unwrap();
+    let mut has_exited = false;
     wait_until("the leader exits or is replaced", || {
-        has_ended = damaged.has_exited();
-        has_ended || leader_of(&[&nodes[other]]).is_some()
+        has_exited = damaged.has_exited();
+        has_exited || leader_of(&[&nodes[follower]]).is_some()
     });
     let log = damaged.log();
-    if !has_ended && !log.contains("Raft stopped unexpectedly") {
+    if !has_exited && !log.contains("Raft stopped unexpectedly") {
         return false;
     }
     wait_until("the damaged manager exits", || damaged.has_exited());
     assert!(log.contains(": damaged") && !log.contains("panicked"), "{log}");
-    for node in [&nodes[away], &nodes[other]] {
+    for node in [&nodes[offline], &nodes[follower]] {
         wait_until("all secrets are present", || count(node) == SECRETS);
     }
     // The damaged manager also refuses to restart.
-    let refused = Daemon::try_start(&nodes[lead], nodes[lead].cofferd());
+    let refused = Daemon::try_start(&nodes[leader_index], nodes[leader_index].cofferd());
     let refused = refused.err().expect("the daemon refuses to start");
     assert!(refused.log.contains("offset"), "{}", refused.log);
-    daemons.remove(lead);
-    let mut left: Vec<_> = daemons.iter_mut().flatten().collect();
-    assert_serving(&[&nodes[other], &nodes[away]], &mut left, "after");
+    daemons.remove(leader_index);
+    let mut running: Vec<_> = daemons.iter_mut().flatten().collect();
+    assert_serving(&[&nodes[follower], &nodes[offline]], &mut running, "after");
     true
 }
 

@@ -21,9 +21,9 @@ fn docker(node: &Node, path: &str) -> String {
     let mut stream = UnixStream::connect(node.socket()).unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
@@ -34,8 +34,8 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
     let (managers, worker) = nodes.split_at(2);
     let mut daemons = form(managers);
     daemons.push(worker[0].start());
-    let [of_workers, of_managers] = ["worker", "manager"].map(|role| token(&managers[0], role));
-    join(&worker[0], &managers[0], &of_workers).assert_ok();
+    let [worker_token, manager_token] = ["worker", "manager"].map(|role| token(&managers[0], role));
+    join(&worker[0], &managers[0], &worker_token).assert_ok();
     let worker = id(&worker[0]);
     // Try both the leader and a follower, which forwards calls.
     for node in managers {
@@ -60,16 +60,16 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
             assert_root_only(&operator, args);
         }
         let swarm = operator.run_as(|node| docker(node, "/v1.41/swarm"));
-        assert!(swarm.starts_with("HTTP/1.1 200") && swarm.contains(&of_workers), "{swarm}");
+        assert!(swarm.starts_with("HTTP/1.1 200") && swarm.contains(&worker_token), "{swarm}");
         assert!(swarm.contains("only root may see the managers' join token"), "{swarm}");
-        assert!(!swarm.contains(&of_managers), "the managers' token is shown");
+        assert!(!swarm.contains(&manager_token), "the managers' token is shown");
 
         // Commands that cannot escalate privileges are still allowed.
-        assert_eq!(operator.coffer(&["cluster", "join-token", "-q", "worker"]).word(), of_workers);
+        assert_eq!(operator.coffer(&["cluster", "join-token", "-q", "worker"]).word(), worker_token);
         operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).assert_ok();
         operator.coffer(&["node", "update", "--availability", "pause", &worker]).assert_ok();
     }
-    assert_eq!(token(&managers[0], "manager"), of_managers, "the token should be unchanged");
+    assert_eq!(token(&managers[0], "manager"), manager_token, "the token should be unchanged");
     let role = managers[0].coffer(&["node", "inspect", "--format", "{{.Spec.Role}}", &worker]);
     assert_eq!(role.word(), "worker");
 }
@@ -81,29 +81,29 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     let _daemons = [manager.start_cluster(), worker.start()];
     // Both nodes run on this machine, so the worker reports the same hostname as the manager.
     join(worker, manager, &token(manager, "worker")).assert_ok();
-    let own = id(manager);
-    let liar = id(worker);
+    let manager_id = id(manager);
+    let worker_id = id(worker);
     let hostname =
-        manager.coffer(&["node", "inspect", "--format", "{{.Description.Hostname}}", &own]);
+        manager.coffer(&["node", "inspect", "--format", "{{.Description.Hostname}}", &manager_id]);
     let hostname = hostname.word();
-    wait_listed(manager, &liar, "Ready");
+    wait_listed(manager, &worker_id, "Ready");
 
     let refused = manager.coffer(&["node", "promote", &hostname]);
-    let names_both = [&own, &liar].iter().all(|id| refused.stderr.contains(id.as_str()));
-    assert!(refused.code == Some(1) && names_both, "{refused:?}");
+    let mentions_both = [&manager_id, &worker_id].iter().all(|id| refused.stderr.contains(id.as_str()));
+    assert!(refused.code == Some(1) && mentions_both, "{refused:?}");
 
     manager.secret("pw", b"value");
-    manager.coffer(&["node", "update", "--availability", "drain", &own]).assert_ok();
+    manager.coffer(&["node", "update", "--availability", "drain", &manager_id]).assert_ok();
     let constraint = format!("node.hostname=={hostname}");
-    let create = ["service", "create", "--detach", "--name", "db", "--secret", "pw"];
+    let create_args = ["service", "create", "--detach", "--name", "db", "--secret", "pw"];
     let command =
         ["--constraint", &constraint, "--", "sh", "-c", "cat /run/secrets/pw; echo; sleep 999"];
-    manager.coffer(&[&create[..], &command].concat()).assert_ok();
-    let hint = format!("coffer node confirm {liar}");
+    manager.coffer(&[&create_args[..], &command].concat()).assert_ok();
+    let hint = format!("coffer node confirm {worker_id}");
     wait_until("the task shows the hint", || docker(manager, "/v1.41/tasks").contains(&hint));
-    assert_eq!(manager.coffer(&["node", "ps", "-q", &liar]).assert_ok(), "");
-    let output = manager.coffer(&["node", "confirm", &liar]).assert_ok();
-    assert_eq!(output, format!("Node {liar} is confirmed as {hostname}.\n"));
+    assert_eq!(manager.coffer(&["node", "ps", "-q", &worker_id]).assert_ok(), "");
+    let output = manager.coffer(&["node", "confirm", &worker_id]).assert_ok();
+    assert_eq!(output, format!("Node {worker_id} is confirmed as {hostname}.\n"));
     manager.logs_with("db", "value");
 }
 
@@ -116,9 +116,9 @@ fn only_root_can_reach_the_proxied_docker_engine() {
     let listener = UnixListener::bind(&socket).unwrap();
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\nConnection: close\r\n\r\nengine";
+            let response = b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\nConnection: close\r\n\r\nengine";
             if matches!(stream.read(&mut [0; 4096]), Ok(1..)) {
-                stream.write_all(answer).ok();
+                stream.write_all(response).ok();
             }
         }
     });

@@ -42,28 +42,28 @@ fn serials(node: &Node) -> [Vec<u8>; 2] {
 #[ignore = "slow: run .ci/run"]
 fn serial_numbers_stay_unique_across_failover_and_restore() {
     let nodes = nodes::<6>();
-    let [first, second, third, late, restored, later] = &nodes;
+    let [first, second, third, joiner, restored, restored_joiner] = &nodes;
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     wait_settled(&nodes[..3]);
     let backup = first.scratch().path("cluster.age").to_str().unwrap().to_owned();
     let key = first.scratch().path("key.txt").to_str().unwrap().to_owned();
     fs::write(&key, IDENTITY).unwrap();
     first.coffer(&["backup", "save", "-r", RECIPIENT, &backup]).assert_ok();
-    let old = leader(&[first, second, third]);
-    daemons[old].take().unwrap().kill();
-    let left = [&nodes[(old + 1) % 3], &nodes[(old + 2) % 3]];
-    let _late = late.start();
-    let by = left[leader(&left)];
-    wait_until("another node joins", || join(late, by, &token(by, "worker")).code == Some(0));
+    let old_leader = leader(&[first, second, third]);
+    daemons[old_leader].take().unwrap().kill();
+    let remaining = [&nodes[(old_leader + 1) % 3], &nodes[(old_leader + 2) % 3]];
+    let _joiner = joiner.start();
+    let new_leader = remaining[leader(&remaining)];
+    wait_until("another node joins", || join(joiner, new_leader, &token(new_leader, "worker")).code == Some(0));
     let _restored = restored.start();
     restored.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
-    let _later = later.start();
-    join(later, restored, &token(restored, "manager")).assert_ok();
+    let _restored_joiner = restored_joiner.start();
+    join(restored_joiner, restored, &token(restored, "manager")).assert_ok();
 
-    let all = nodes.each_ref().map(serials);
-    let roots: BTreeSet<_> = all.iter().map(|[_, root]| root.clone()).collect();
-    let leaves: BTreeSet<_> = all.iter().map(|[leaf, _]| leaf.clone()).collect();
-    assert_eq!((roots.len(), leaves.len()), (1, nodes.len()), "{all:?}");
+    let all_serials = nodes.each_ref().map(serials);
+    let roots: BTreeSet<_> = all_serials.iter().map(|[_, root]| root.clone()).collect();
+    let leaves: BTreeSet<_> = all_serials.iter().map(|[leaf, _]| leaf.clone()).collect();
+    assert_eq!((roots.len(), leaves.len()), (1, nodes.len()), "{all_serials:?}");
     assert!(roots.is_disjoint(&leaves));
     for serial in leaves {
         assert!(serial.len() > 12 && serial.len() <= 20 && serial[0] < 0x80, "{serial:?}");

@@ -36,27 +36,27 @@ struct Member {
 
 /// Reads a node's newest snapshot.
 fn newest(node: &Node) -> Vec<u8> {
-    let folder = node.state_dir().join("cluster/snapshots");
-    let files = fs::read_dir(folder)
+    let dir = node.state_dir().join("cluster/snapshots");
+    let files = fs::read_dir(dir)
         .expect("the snapshot directory exists")
         .flatten()
         .map(|entry| entry.path());
-    let newest = files.filter(|path| path.extension().is_some_and(|end| end == "snap")).max();
+    let newest = files.filter(|path| path.extension().is_some_and(|extension| extension == "snap")).max();
     fs::read(newest.expect("a snapshot exists")).expect("the snapshot is readable")
 }
 
 fn drafts(node: &Node) -> usize {
-    let folder = node.state_dir().join("cluster/snapshots");
-    let names = fs::read_dir(folder).expect("the snapshot directory exists").flatten();
-    names.filter(|entry| entry.file_name().to_string_lossy().contains("incoming")).count()
+    let dir = node.state_dir().join("cluster/snapshots");
+    let entries = fs::read_dir(dir).expect("the snapshot directory exists").flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().contains("incoming")).count()
 }
 
 /// Builds a snapshot header that would replace the entire state of any manager that accepted it.
 fn head(impostor: &Impostor, nodes: &[Node]) -> SnapshotPiece {
-    let owns = nodes.iter().map(coffer_tests::impostor::membership);
-    let members = owns.zip(nodes).map(|(own, node)| {
+    let memberships = nodes.iter().map(coffer_tests::impostor::membership);
+    let members = memberships.zip(nodes).map(|(membership, node)| {
         let addr = node.address().expect("the node has an address").to_owned();
-        (own.raft_id, Member { node_id: own.node.to_string(), addr })
+        (membership.raft_id, Member { node_id: membership.node.to_string(), addr })
     });
     let members: HashMap<_, _> = members.collect();
     let configs = vec![VoterSet { ids: members.keys().copied().collect() }];
@@ -89,44 +89,44 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
     nodes[0].coffer(&["cluster", "rotate-keys"]).assert_ok();
     let foreign_daemon = foreign.start_cluster();
     foreign.coffer(&["cluster", "rotate-keys"]).assert_ok();
-    let own = newest(&nodes[2]);
+    let snapshot = newest(&nodes[2]);
     let foreign = newest(&foreign);
     drop(foreign_daemon);
     let impostor = Impostor::of(&nodes[2]);
     daemons.pop().expect("three daemons were started").kill();
     let head = head(&impostor, &nodes);
-    let half = own.len() / 2;
-    let mut changed = own.clone();
+    let half = snapshot.len() / 2;
+    let mut changed = snapshot.clone();
     changed[half] ^= 1;
-    let sent: [(&str, Vec<SnapshotPiece>); 8] = [
+    let cases: [(&str, Vec<SnapshotPiece>); 8] = [
         ("from another cluster", vec![head.clone(), bytes(&foreign)]),
-        ("from another log position", vec![head.clone(), bytes(&own)]),
-        ("reordered", vec![head.clone(), bytes(&own[half..]), bytes(&own[..half])]),
-        ("short", vec![head.clone(), bytes(&own[..half])]),
+        ("from another log position", vec![head.clone(), bytes(&snapshot)]),
+        ("reordered", vec![head.clone(), bytes(&snapshot[half..]), bytes(&snapshot[..half])]),
+        ("short", vec![head.clone(), bytes(&snapshot[..half])]),
         ("changed", vec![head.clone(), bytes(&changed)]),
-        ("longer", vec![head.clone(), bytes(&own), bytes(b"more")]),
-        ("without a header", vec![bytes(&own)]),
+        ("longer", vec![head.clone(), bytes(&snapshot), bytes(b"more")]),
+        ("without a header", vec![bytes(&snapshot)]),
         (
             "with two headers",
-            vec![head.clone(), bytes(&own[..half]), head.clone(), bytes(&own[half..])],
+            vec![head.clone(), bytes(&snapshot[..half]), head.clone(), bytes(&snapshot[half..])],
         ),
     ];
-    for (what, pieces) in sent {
+    for (label, pieces) in cases {
         for node in &nodes[..2] {
             let pieces = pieces.iter().map(Message::encode_to_vec).collect();
-            let answer = impostor.send(node, SNAPSHOT, pieces);
+            let response = impostor.send(node, SNAPSHOT, pieces);
             println!(
-                "{what}: {}",
-                answer.as_ref().map_or_else(ToString::to_string, |_| "accepted".to_owned())
+                "{label}: {}",
+                response.as_ref().map_or_else(ToString::to_string, |_| "accepted".to_owned())
             );
-            assert!(answer.is_err(), "{what}");
+            assert!(response.is_err(), "{label}");
         }
         let mut running: Vec<_> = daemons.iter_mut().collect();
         assert_serving(&[&nodes[0], &nodes[1]], &mut running, "after");
         assert_eq!(
             drafts(&nodes[0]) + drafts(&nodes[1]),
             0,
-            "{what}: the partial snapshot should be deleted"
+            "{label}: the partial snapshot should be deleted"
         );
     }
     let mut running: Vec<_> = daemons.iter_mut().collect();

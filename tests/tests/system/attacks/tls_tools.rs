@@ -54,12 +54,12 @@ struct TlsTools<'a> {
 impl TlsTools<'_> {
     fn command(&self, program: &str) -> Command {
         let mut libraries = OsString::new();
-        for folder in fs::read_dir(self.programs.join("usr/lib"))
+        for entry in fs::read_dir(self.programs.join("usr/lib"))
             .expect("the library directory exists")
             .flatten()
         {
-            for part in [folder.path(), folder.path().join("nss")] {
-                libraries.push(part);
+            for dir in [entry.path(), entry.path().join("nss")] {
+                libraries.push(dir);
                 libraries.push(":");
             }
         }
@@ -101,9 +101,9 @@ fn third_party_tools_accept_manager_certificates_and_tls() {
     let programs = debian("tls-tools", &PROGRAMS);
     let modules = python("linters");
     let _daemon = node.start_cluster();
-    let at = node.scratch().path("judged");
-    fs::create_dir(&at).expect("the directory can be created");
-    let tls_tools = TlsTools { programs, modules, node: &node, at };
+    let dir = node.scratch().path("judged");
+    fs::create_dir(&dir).expect("the directory can be created");
+    let tls_tools = TlsTools { programs, modules, node: &node, at: dir };
     let write = |name, text: String| {
         fs::write(tls_tools.at.join(name), text).expect("the file is writable")
     };
@@ -129,15 +129,15 @@ fn check_with_gnutls(tls_tools: &TlsTools<'_>) {
     }
     let (ip, port) = tls_tools.address();
     let args = ["--x509cafile", "root.pem", "--verify-hostname=swarm-manager", "--alpn=h2"];
-    let shake = |more: &[&str]| {
-        tls_tools.ask("gnutls-cli", &[&args[..], &["-p", port], more, &[ip]].concat()).1
+    let handshake = |extra_args: &[&str]| {
+        tls_tools.ask("gnutls-cli", &[&args[..], &["-p", port], extra_args, &[ip]].concat()).1
     };
-    let shaken = shake(&[]);
+    let output = handshake(&[]);
     for part in ["The certificate is trusted", "(TLS1.3-X.509)", "Application protocol: h2"] {
-        assert!(shaken.contains(part), "{shaken}");
+        assert!(output.contains(part), "{output}");
     }
-    let older = shake(&["--priority", "NORMAL:-VERS-TLS1.3"]);
-    assert!(!older.contains("Handshake was completed"), "{older}");
+    let old_output = handshake(&["--priority", "NORMAL:-VERS-TLS1.3"]);
+    assert!(!old_output.contains("Handshake was completed"), "{old_output}");
 }
 
 fn check_with_nss(tls_tools: &TlsTools<'_>) {
@@ -147,8 +147,8 @@ fn check_with_nss(tls_tools: &TlsTools<'_>) {
         &["-A", "-n", "root", "-t", "CT,C,C", "-i", "root.pem"],
         &["-A", "-n", "leaf", "-t", ",,", "-i", "leaf.pem"],
     ] {
-        let done = tls_tools.ask("certutil", &[args, &store].concat());
-        assert!(done.0, "{done:?}");
+        let outcome = tls_tools.ask("certutil", &[args, &store].concat());
+        assert!(outcome.0, "{outcome:?}");
     }
     for (purpose, is_trusted) in [("V", true), ("C", true), ("L", false)] {
         let args = ["-V", "-e", "-n", "leaf", "-u", purpose];
@@ -158,37 +158,37 @@ fn check_with_nss(tls_tools: &TlsTools<'_>) {
 }
 
 fn check_with_python(tls_tools: &TlsTools<'_>) {
-    let (is_done, text) = tls_tools.python(include_str!("judge.py"), &[]);
-    assert!(is_done && text.contains("pkilint is done"), "{text}");
-    let found = text.lines().filter_map(|line| line.strip_prefix("finding "));
-    let new: Vec<_> =
-        found.filter(|found| ACCEPTED.iter().all(|(known, _)| known != found)).collect();
-    assert!(new.is_empty(), "{new:?}\n{text}");
+    let (is_success, text) = tls_tools.python(include_str!("judge.py"), &[]);
+    assert!(is_success && text.contains("pkilint is done"), "{text}");
+    let findings = text.lines().filter_map(|line| line.strip_prefix("finding "));
+    let unexpected: Vec<_> =
+        findings.filter(|finding| ACCEPTED.iter().all(|(accepted, _)| accepted != finding)).collect();
+    assert!(unexpected.is_empty(), "{unexpected:?}\n{text}");
 }
 
 fn sslyze_finds_nothing(tls_tools: &TlsTools<'_>) {
     let versions = ["--sslv2", "--sslv3", "--tlsv1", "--tlsv1_1", "--tlsv1_2", "--tlsv1_3"];
-    let others = ["--certinfo", "--certinfo_ca_file", "root.pem", "--resum", "--reneg"];
-    let whom = ["--compression", "--sni", "swarm-manager", "--json_out", "sslyze.json"];
+    let checks = ["--certinfo", "--certinfo_ca_file", "root.pem", "--resum", "--reneg"];
+    let target_args = ["--compression", "--sni", "swarm-manager", "--json_out", "sslyze.json"];
     let address = tls_tools.node.address().expect("the node has an address");
-    let args = [&versions[..], &others, &whom, &[address]].concat();
+    let args = [&versions[..], &checks, &target_args, &[address]].concat();
     let (_, text) = tls_tools.python(include_str!("scan.py"), &args);
     let report = read(&tls_tools.at.join("sslyze.json"));
-    let found = &report["server_scan_results"][0]["scan_result"];
-    for older in ["ssl_2_0", "ssl_3_0", "tls_1_0", "tls_1_1", "tls_1_2"] {
-        let version = &found[format!("{older}_cipher_suites")]["result"];
-        assert_eq!(version["is_tls_version_supported"], false, "{older}: {text}");
+    let results = &report["server_scan_results"][0]["scan_result"];
+    for protocol in ["ssl_2_0", "ssl_3_0", "tls_1_0", "tls_1_1", "tls_1_2"] {
+        let version = &results[format!("{protocol}_cipher_suites")]["result"];
+        assert_eq!(version["is_tls_version_supported"], false, "{protocol}: {text}");
     }
-    assert_eq!(found["tls_1_3_cipher_suites"]["result"]["is_tls_version_supported"], true);
-    assert_eq!(found["tls_compression"]["result"]["supports_compression"], false);
-    let renegotiation = &found["session_renegotiation"]["result"];
+    assert_eq!(results["tls_1_3_cipher_suites"]["result"]["is_tls_version_supported"], true);
+    assert_eq!(results["tls_compression"]["result"]["supports_compression"], false);
+    let renegotiation = &results["session_renegotiation"]["result"];
     assert_eq!(renegotiation["is_vulnerable_to_client_renegotiation_dos"], false);
-    let served = &found["certificate_info"]["result"]["certificate_deployments"][0];
-    assert_eq!(served["received_chain_has_valid_order"], true);
-    let paths = served["path_validation_results"].as_array().expect("the results are a list");
-    let own = paths.iter().find(|path| path["trust_store"]["name"] == "Supplied CA file");
+    let deployment = &results["certificate_info"]["result"]["certificate_deployments"][0];
+    assert_eq!(deployment["received_chain_has_valid_order"], true);
+    let paths = deployment["path_validation_results"].as_array().expect("the results are a list");
+    let supplied = paths.iter().find(|path| path["trust_store"]["name"] == "Supplied CA file");
     assert_eq!(
-        own.expect("the supplied CA has a result")["was_validation_successful"],
+        supplied.expect("the supplied CA has a result")["was_validation_successful"],
         true,
         "{text}"
     );
@@ -223,8 +223,8 @@ fn begin_scan(tls_tools: &TlsTools<'_>) -> Child {
 fn end_scan(tls_tools: &TlsTools<'_>, mut scan: Child) {
     scan.wait().expect("testssl.sh exits");
     let report = read(&tls_tools.at.join("testssl.json"));
-    let found = report.as_array().expect("the report is a list");
-    let text = |one: &Value, field: &str| one[field].as_str().unwrap_or_default().to_owned();
+    let findings = report.as_array().expect("the report is a list");
+    let text = |finding: &Value, field: &str| finding[field].as_str().unwrap_or_default().to_owned();
     for (version, expected) in [
         ("SSLv2", "not offered"),
         ("SSLv3", "not offered"),
@@ -234,15 +234,15 @@ fn end_scan(tls_tools: &TlsTools<'_>, mut scan: Child) {
         ("TLS1_3", "offered with final"),
         ("ALPN_HTTP2", "h2"),
     ] {
-        let one = found.iter().find(|one| one["id"] == version).expect(version);
-        assert_eq!(text(one, "finding"), expected, "{version}");
+        let finding = findings.iter().find(|finding| finding["id"] == version).expect(version);
+        assert_eq!(text(finding, "finding"), expected, "{version}");
     }
-    let is_fine = |one: &&Value| {
-        let is_accepted = ACCEPTED_BY_SCAN.iter().any(|(id, _)| one["id"] == *id);
-        is_accepted || ["OK", "INFO", "DEBUG"].contains(&text(one, "severity").as_str())
+    let is_acceptable = |finding: &&Value| {
+        let is_accepted = ACCEPTED_BY_SCAN.iter().any(|(id, _)| finding["id"] == *id);
+        is_accepted || ["OK", "INFO", "DEBUG"].contains(&text(finding, "severity").as_str())
     };
-    let new: Vec<_> = found.iter().filter(|one| !is_fine(one)).collect();
-    assert!(new.is_empty(), "{new:#?}");
+    let unexpected: Vec<_> = findings.iter().filter(|finding| !is_acceptable(finding)).collect();
+    assert!(unexpected.is_empty(), "{unexpected:#?}");
 }
 
 /// A server process that is killed on drop.
@@ -266,13 +266,13 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
             "profiles":{"CA":{"expiry":"8760h","usages":["cert sign","crl sign"],
             "ca_constraint":{"is_ca":true}}}}}' > config.json
         "$0" gencert -ca ca.pem -ca-key ca.key server.json | "$0"json -bare server"#;
-    let mut make = tls_tools.command("cfssl");
-    let cfssl = make.get_program().to_owned();
-    make = Command::new("sh");
+    let mut setup = tls_tools.command("cfssl");
+    let cfssl = setup.get_program().to_owned();
+    setup = Command::new("sh");
     let (ip, _) = tls_tools.address();
-    make.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&tls_tools.at);
-    let made = combined_output(make.output().expect("the shell starts"));
-    assert!(made.0, "{}", made.1);
+    setup.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&tls_tools.at);
+    let outcome = combined_output(setup.output().expect("the shell starts"));
+    assert!(outcome.0, "{}", outcome.1);
     // The port is free because no other test uses this address.
     let port = "8888";
     let mut server = tls_tools.command("cfssl");
@@ -281,7 +281,7 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
     server.args(["-config", "config.json"]);
     let log =
         fs::File::create(tls_tools.at.join("cfssl.log")).expect("the log file can be created");
-    let _served =
+    let _server =
         ServerProcess(server.stdout(Stdio::null()).stderr(log).spawn().expect("cfssl starts"));
     wait_until("cfssl is listening", || {
         std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok()
@@ -299,9 +299,9 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
         &url,
     ]);
     assert_eq!(run.code, Some(0), "{run:?}");
-    let shown = tls_tools.node.coffer(&["cluster", "ca", "bundle"]).assert_ok();
-    assert_eq!(shown, fs::read_to_string(root).expect("ca.pem exists"));
-    let left = tls_tools.node.coffer(&["cluster", "ca", "--rotate"]);
-    let is_vouched = !left.stdout.contains("cannot be cross-signed");
-    assert!(left.code == Some(0) && is_vouched, "CFSSL should cross-sign the new root: {left:?}");
+    let bundle = tls_tools.node.coffer(&["cluster", "ca", "bundle"]).assert_ok();
+    assert_eq!(bundle, fs::read_to_string(root).expect("ca.pem exists"));
+    let rotation = tls_tools.node.coffer(&["cluster", "ca", "--rotate"]);
+    let is_cross_signed = !rotation.stdout.contains("cannot be cross-signed");
+    assert!(rotation.code == Some(0) && is_cross_signed, "CFSSL should cross-sign the new root: {rotation:?}");
 }

@@ -45,28 +45,28 @@ pub(super) fn request() -> Vec<u8> {
 /// Requests a node certificate from a manager and returns the node ID. With a token, the caller's
 /// own certificate is ignored.
 pub(super) fn request_certificate(
-    by: &Impostor,
+    impostor: &Impostor,
     manager: &Node,
     csr: &[u8],
     token: &str,
 ) -> Result<String, Status> {
-    let asked = IssueRequest { csr: csr.to_vec(), token: token.to_owned(), coffer_level: 1 };
-    let answer = by.call(manager, ISSUE, &asked)?;
-    Ok(IssueResponse::decode(&answer[..]).expect("the response decodes").node_id)
+    let request = IssueRequest { csr: csr.to_vec(), token: token.to_owned(), coffer_level: 1 };
+    let response = impostor.call(manager, ISSUE, &request)?;
+    Ok(IssueResponse::decode(&response[..]).expect("the response decodes").node_id)
 }
 
-fn create(node: &Node, more: &[&str]) -> String {
+fn create(node: &Node, extra_args: &[&str]) -> String {
     let args = ["swarm", "join-token", "create", "--role", "manager", "-q"];
-    node.coffer(&[&args[..], more].concat()).word()
+    node.coffer(&[&args[..], extra_args].concat()).word()
 }
 
 fn listed(node: &Node, format: &str) -> String {
     node.coffer(&["cluster", "join-token", "ls", "--format", format]).assert_ok().trim().to_owned()
 }
 
-fn assert_no_token(answer: Result<String, Status>, why: &str) {
-    let refused = answer.expect_err(why);
-    assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, NO_TOKEN), "{why}");
+fn assert_no_token(result: Result<String, Status>, reason: &str) {
+    let refused = result.expect_err(reason);
+    assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, NO_TOKEN), "{reason}");
 }
 
 /// Each key is submitted to both managers at once, as happens when a node's first response is late.
@@ -78,7 +78,7 @@ fn token_use_limit_holds_under_concurrent_requests() {
     wait_settled(&nodes);
     let token = create(&nodes[0], &["--uses", &USES.to_string()]);
     let keys: Vec<_> = (0..KEYS).map(|_| request()).collect();
-    let answers: Vec<_> = thread::scope(|scope| {
+    let responses: Vec<_> = thread::scope(|scope| {
         let token = &token;
         let calls = keys.iter().flat_map(|csr| nodes.iter().map(move |node| (csr, node)));
         let calls = calls.map(|(csr, node)| {
@@ -87,28 +87,28 @@ fn token_use_limit_holds_under_concurrent_requests() {
         let calls: Vec<_> = calls.collect();
         calls.into_iter().map(|call| call.join().expect("no panic")).collect()
     });
-    let by = Impostor::of(&nodes[1]);
-    let mut let_in = BTreeSet::new();
-    for (csr, answers) in keys.iter().zip(answers.chunks(2)) {
+    let impostor = Impostor::of(&nodes[1]);
+    let mut admitted = BTreeSet::new();
+    for (csr, responses) in keys.iter().zip(responses.chunks(2)) {
         // Repeat the request after the token is used up.
-        let again = request_certificate(&by, &nodes[0], csr, &token);
-        let Ok(id) = &again else {
-            assert_no_token(again, "the token is used up");
+        let retry = request_certificate(&impostor, &nodes[0], csr, &token);
+        let Ok(id) = &retry else {
+            assert_no_token(retry, "the token is used up");
             continue;
         };
-        for answer in answers {
+        for response in responses {
             assert_eq!(
-                answer.as_ref().ok(),
+                response.as_ref().ok(),
                 Some(id),
-                "one key should map to one node: {answer:?}"
+                "one key should map to one node: {response:?}"
             );
         }
-        assert!(let_in.insert(id.clone()), "one node for each key");
+        assert!(admitted.insert(id.clone()), "one node for each key");
     }
-    assert_eq!(let_in.len(), USES);
+    assert_eq!(admitted.len(), USES);
     assert_eq!(listed(&nodes[1], "{{.Status}} {{.Uses}}"), "used up 5/5");
-    let known = nodes[0].coffer(&["node", "ls", "-q"]).assert_ok();
-    assert_eq!(known.lines().count(), USES + 2);
+    let node_ids = nodes[0].coffer(&["node", "ls", "-q"]).assert_ok();
+    assert_eq!(node_ids.lines().count(), USES + 2);
 }
 
 // Covers cases 20, C44 in docs/attacks.md.
@@ -117,41 +117,41 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let nodes = nodes::<1>();
     let [node] = &nodes;
     let daemon = node.start_cluster();
-    let by = Impostor::of(node);
-    let shown =
-        |text: &str, why| assert_no_token(request_certificate(&by, node, &request(), text), why);
-    let lasting = token(node, "manager");
-    let (end, other) = lasting.split_at(lasting.len() - 25);
-    shown(&format!("{end}{}", other.chars().rev().collect::<String>()), "wrong secret");
-    shown(&format!("SWMTKN-1-{}-{other}", "1".repeat(50)), "wrong root digest");
-    shown(&lasting.to_uppercase(), "uppercase");
-    shown(&lasting[..lasting.len() - 1], "truncated");
+    let impostor = Impostor::of(node);
+    let assert_rejected =
+        |text: &str, reason| assert_no_token(request_certificate(&impostor, node, &request(), text), reason);
+    let permanent = token(node, "manager");
+    let (prefix, secret) = permanent.split_at(permanent.len() - 25);
+    assert_rejected(&format!("{prefix}{}", secret.chars().rev().collect::<String>()), "wrong secret");
+    assert_rejected(&format!("SWMTKN-1-{}-{secret}", "1".repeat(50)), "wrong root digest");
+    assert_rejected(&permanent.to_uppercase(), "uppercase");
+    assert_rejected(&permanent[..permanent.len() - 1], "truncated");
 
-    let short = create(node, &["--ttl", "1s"]);
+    let short_lived = create(node, &["--ttl", "1s"]);
     wait_until("the token expires", || listed(node, "{{.Status}}") == "expired");
-    shown(&short, "expired");
+    assert_rejected(&short_lived, "expired");
     let revoked = create(node, &["--ttl", "0"]);
     let csr = request();
-    let first = request_certificate(&by, node, &csr, &revoked).expect("the token is valid");
+    let node_id = request_certificate(&impostor, node, &csr, &revoked).expect("the token is valid");
     let format = "{{.ID}} {{.Status}}";
-    let good =
+    let token_id =
         listed(node, format).lines().find_map(|line| line.strip_suffix(" good").map(str::to_owned));
-    node.coffer(&["cluster", "join-token", "revoke", &good.expect("the token is listed")])
+    node.coffer(&["cluster", "join-token", "revoke", &token_id.expect("the token is listed")])
         .assert_ok();
-    shown(&revoked, "revoked");
+    assert_rejected(&revoked, "revoked");
     assert_no_token(
-        request_certificate(&by, node, &csr, &revoked),
+        request_certificate(&impostor, node, &csr, &revoked),
         "revoked, even for a node that it admitted",
     );
     assert!(
-        node.coffer(&["node", "ls", "-q"]).assert_ok().contains(&first),
+        node.coffer(&["node", "ls", "-q"]).assert_ok().contains(&node_id),
         "the admitted node should remain"
     );
     let log = daemon.log();
-    for why in ["is expired", "is revoked"] {
-        assert!(log.contains(why), "the log should give the reason: {log}");
+    for reason in ["is expired", "is revoked"] {
+        assert!(log.contains(reason), "the log should give the reason: {log}");
     }
-    for text in [&short, &revoked] {
+    for text in [&short_lived, &revoked] {
         assert!(!log.contains(text.rsplit('-').next().unwrap()), "{log}");
     }
 }
@@ -166,23 +166,23 @@ fn no_certificate_is_issued_without_a_majority() {
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     wait_settled(&nodes);
     let token = token(&nodes[0], "manager");
-    let led = leader(&nodes.each_ref());
-    let by = Impostor::of(&nodes[led]);
+    let leader_index = leader(&nodes.each_ref());
+    let impostor = Impostor::of(&nodes[leader_index]);
     let csr = request();
-    let others = [(led + 1) % 3, (led + 2) % 3];
+    let others = [(leader_index + 1) % 3, (leader_index + 2) % 3];
     for other in others {
         daemons[other].take().expect("the daemon is running").kill();
     }
-    let refused = request_certificate(&by, &nodes[led], &csr, &token)
+    let refused = request_certificate(&impostor, &nodes[leader_index], &csr, &token)
         .expect_err("the certificate cannot be replicated");
     let codes = [Code::Unavailable, Code::DeadlineExceeded];
     assert!(codes.contains(&refused.code()), "{refused:?}");
-    let known = nodes[led].coffer(&["node", "ls", "-q", "--stale"]).assert_ok();
-    assert_eq!(known.lines().count(), 3, "no node record should be created");
-    let _again = others.map(|other| nodes[other].start());
+    let node_ids = nodes[leader_index].coffer(&["node", "ls", "-q", "--stale"]).assert_ok();
+    assert_eq!(node_ids.lines().count(), 3, "no node record should be created");
+    let _restarted = others.map(|other| nodes[other].start());
     wait_until("the certificate is issued", || {
-        request_certificate(&by, &nodes[led], &csr, &token).is_ok()
+        request_certificate(&impostor, &nodes[leader_index], &csr, &token).is_ok()
     });
-    let known = nodes[led].coffer(&["node", "ls", "-q"]).assert_ok();
-    assert_eq!(known.lines().count(), 4, "retries should create only one node");
+    let node_ids = nodes[leader_index].coffer(&["node", "ls", "-q"]).assert_ok();
+    assert_eq!(node_ids.lines().count(), 4, "retries should create only one node");
 }

@@ -14,14 +14,14 @@ fn restore_recovers_the_workload_ca_and_its_records() {
     let new = Node::for_test();
     let _old = old.start_cluster();
     let issue = |node: &Node| {
-        let folder = text(&node.scratch().path("tls"));
-        as_root(node, &format!("cert issue -q --force --profile shop -o {folder}"))
+        let dir = text(&node.scratch().path("tls"));
+        as_root(node, &format!("cert issue -q --force --profile shop -o {dir}"))
     };
     as_root(&old, "cert profile create shop --dns shop.test");
     as_root(&old, &format!("cert revoke {}", issue(&old)));
-    let create = words("service create -d --name web --cert web -- sh -c");
+    let create_args = words("service create -d --name web --cert web -- sh -c");
     let script = "cat /run/secrets/web/key.pem; exec sleep 1000";
-    old.coffer(&[&create[..], &[script]].concat()).assert_ok();
+    old.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     let (key, _) = old.logs_with("web", "END PRIVATE KEY");
     let line = key.lines().nth(2).and_then(|line| line.split(' ').next_back()).unwrap();
     old.coffer(&["cluster", "rotate-keys"]).assert_ok();
@@ -40,10 +40,10 @@ fn restore_recovers_the_workload_ca_and_its_records() {
     let unknown = issue(&old);
     assert_eq!(new.coffer(&["cert", "revoke", &unknown]).code, Some(1));
     as_root(&new, &format!("cert revoke --unlisted {unknown}"));
-    let lists =
+    let crls =
         new.coffer(&["cert", "roots", "--crl"]).assert_ok().replace("X509 CRL", "CERTIFICATE");
     let serial = Serial::parse(&unknown).unwrap();
     assert!(
-        pem_to_der(&lists).unwrap().pop().unwrap().windows(20).any(|one| one == serial.bytes())
+        pem_to_der(&crls).unwrap().pop().unwrap().windows(20).any(|window| window == serial.bytes())
     );
 }

@@ -23,24 +23,24 @@ fn restored_cluster_gets_a_new_unlock_key() {
     let new = Node::for_test();
     let daemon = old.start_cluster();
     old.secret("pw", b"behind a lock");
-    let before = key_in(&old.coffer(&["cluster", "update", "--autolock=true"]).stdout);
+    let old_key = key_in(&old.coffer(&["cluster", "update", "--autolock=true"]).stdout);
     let backup = text(&save(&old, "locked.age"));
     daemon.stop();
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
 
-    let other = new.start();
+    let new_daemon = new.start();
     let output = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
     assert!(output.contains("The unlock key has also been rotated."), "{output}");
-    let after = key_in(&output);
-    assert_ne!(after, before);
-    assert_eq!(new.coffer(&["cluster", "unlock-key", "-q"]).assert_ok().trim(), after);
-    other.stop();
+    let new_key = key_in(&output);
+    assert_ne!(new_key, old_key);
+    assert_eq!(new.coffer(&["cluster", "unlock-key", "-q"]).assert_ok().trim(), new_key);
+    new_daemon.stop();
 
-    let other = new.start();
-    assert_eq!(unlock(&new, &before).code, Some(1), "the old unlock key should be rejected");
-    wait_until("the pause after a wrong key is over", || unlock(&new, &after).code == Some(0));
+    let new_daemon = new.start();
+    assert_eq!(unlock(&new, &old_key).code, Some(1), "the old unlock key should be rejected");
+    wait_until("the pause after a wrong key is over", || unlock(&new, &new_key).code == Some(0));
     assert!(new.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count() == 1);
-    other.stop();
+    new_daemon.stop();
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let old = Node::for_test();
     let new = Node::for_test();
     let _old = old.start();
-    let before = key_in(&old.coffer(&["cluster", "init", "--autolock"]).assert_ok());
+    let old_key = key_in(&old.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     let backup = text(&save(&old, "locked.age"));
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let daemon = new.start();
@@ -58,5 +58,5 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let _daemon = new.start();
     new.coffer(&["secret", "ls"]).assert_ok();
     assert!(new.coffer(&["status"]).stdout.contains("a new unlock key is pending"));
-    assert_ne!(key_in(&new.coffer(&["cluster", "unlock-key"]).stdout), before);
+    assert_ne!(key_in(&new.coffer(&["cluster", "unlock-key"]).stdout), old_key);
 }

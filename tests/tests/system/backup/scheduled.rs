@@ -20,9 +20,9 @@ fn backups(node: &Node) -> Value {
 
 /// Returns the names of the backups in a directory, oldest first.
 fn files(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).map(|all| all.flatten().collect::<Vec<_>>());
+    let entries = fs::read_dir(dir).map(|entries| entries.flatten().collect::<Vec<_>>());
     let names = entries.unwrap_or_default().into_iter();
-    let mut names: Vec<_> = names.map(|one| one.file_name().into_string().unwrap()).collect();
+    let mut names: Vec<_> = names.map(|entry| entry.file_name().into_string().unwrap()).collect();
     names.retain(|name| !name.starts_with('.'));
     names.sort();
     names
@@ -31,7 +31,7 @@ fn files(dir: &Path) -> Vec<String> {
 fn warned(node: &Node, text: &str) -> bool {
     let status = status(node).unwrap_or_default();
     let warnings = status["Warnings"].as_array().cloned().unwrap_or_default();
-    warnings.iter().any(|one| one["Text"].as_str().unwrap_or_default().contains(text))
+    warnings.iter().any(|warning| warning["Text"].as_str().unwrap_or_default().contains(text))
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn missing_backup_schedule_warns_after_a_day() {
     let status = node.coffer(&["status"]);
     assert_eq!(status.code, Some(0), "the cluster should still be healthy: {status:?}");
     let dir = node.scratch().path("backups");
-    let at = ["--backup-dir", dir.to_str().unwrap()];
-    node.coffer(&[&UPDATE[..], &at[..]].concat()).assert_ok();
+    let dir_args = ["--backup-dir", dir.to_str().unwrap()];
+    node.coffer(&[&UPDATE[..], &dir_args[..]].concat()).assert_ok();
     wait_until("the warning clears", || !warned(&node, "no backups are scheduled"));
 }
 
@@ -58,17 +58,17 @@ fn follower_takes_backups_and_keeps_the_newest() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     let dir = nodes[0].scratch().path("backups");
-    let at = dir.to_str().unwrap();
+    let dir_arg = dir.to_str().unwrap();
     nodes[0].secret("pw", b"a secret that is saved");
-    let kept = ["--backup-keep", "2", "--backup-dir", at];
-    nodes[1].coffer(&[&UPDATE[..], &kept[..]].concat()).assert_ok();
-    let leads = leader(&[&nodes[0], &nodes[1]]);
-    let made = wait_for("a backup is verified", || {
+    let flags = ["--backup-keep", "2", "--backup-dir", dir_arg];
+    nodes[1].coffer(&[&UPDATE[..], &flags[..]].concat()).assert_ok();
+    let leader_index = leader(&[&nodes[0], &nodes[1]]);
+    let report = wait_for("a backup is verified", || {
         let backups = backups(&nodes[0]);
         (backups["LastVerifiedAt"].as_i64()? > 0).then_some(backups)
     });
-    assert_eq!(text(&made, "LastVerifiedNodeID"), id(&nodes[1 - leads]), "{made}");
-    assert_eq!((&made["IntervalSecs"], &made["Keep"]), (&2.into(), &2.into()), "{made}");
+    assert_eq!(text(&report, "LastVerifiedNodeID"), id(&nodes[1 - leader_index]), "{report}");
+    assert_eq!((&report["IntervalSecs"], &report["Keep"]), (&2.into(), &2.into()), "{report}");
     let first = files(&dir).first().cloned().expect("a backup exists");
     wait_until("the oldest backup is pruned", || {
         let files = files(&dir);
@@ -77,18 +77,18 @@ fn follower_takes_backups_and_keeps_the_newest() {
     nodes[0].coffer(&["cluster", "update", "--backup-every", "0"]).assert_ok();
     wait_until("the schedule is disabled", || backups(&nodes[1])["IntervalSecs"] == 0);
     wait_until("two backups and no partial file remain", || {
-        let all = fs::read_dir(&dir).unwrap().count();
-        all == 2 && files(&dir).len() == 2
+        let count = fs::read_dir(&dir).unwrap().count();
+        count == 2 && files(&dir).len() == 2
     });
     // Each file is an ordinary backup with mode 0600, and only the recipient's key opens it.
     let newest = dir.join(files(&dir).last().unwrap());
     assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
     let key = file(&nodes[0], "key.txt", IDENTITY.as_bytes());
-    let other = file(&nodes[0], "other.txt", OTHER.as_bytes());
+    let other_key = file(&nodes[0], "other.txt", OTHER.as_bytes());
     let newest = newest.to_str().unwrap();
     let output = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
     assert!(output.contains("1 secret,"), "{output}");
-    assert_ne!(nodes[0].coffer(&["backup", "verify", "-i", &other, newest]).code, Some(0));
+    assert_ne!(nodes[0].coffer(&["backup", "verify", "-i", &other_key, newest]).code, Some(0));
     let bytes = fs::read(newest).unwrap();
     assert!(!bytes.windows(22).any(|window| window == b"a secret that is saved"));
 }
@@ -101,12 +101,12 @@ fn failed_backup_is_reported_and_retried() {
     let dir = node.scratch().path("backups");
     fs::create_dir(&dir).unwrap();
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-    let at = dir.to_str().unwrap();
-    node.coffer(&[&UPDATE[..], &["--backup-dir", at]].concat()).assert_ok();
+    let dir_arg = dir.to_str().unwrap();
+    node.coffer(&[&UPDATE[..], &["--backup-dir", dir_arg]].concat()).assert_ok();
     wait_until("the failure is reported", || warned(&node, "the last backup failed"));
-    let failed = backups(&node);
-    assert!(text(&failed, "Failure").contains("chmod go-w"), "{failed}");
-    assert!(failed["ConsecutiveFailures"].as_u64() >= Some(1), "{failed}");
+    let report = backups(&node);
+    assert!(text(&report, "Failure").contains("chmod go-w"), "{report}");
+    assert!(report["ConsecutiveFailures"].as_u64() >= Some(1), "{report}");
     assert!(files(&dir).is_empty(), "a failed backup should leave no file");
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
     wait_until("a backup succeeds", || backups(&node)["LastVerifiedAt"].as_i64() > Some(0));

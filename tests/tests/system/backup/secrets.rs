@@ -23,14 +23,14 @@ fn individual_secrets_are_restored_as_new_versions() {
     as_root(&node, "secret rm --purge prod/key");
     as_root(&node, "cluster rotate-keys");
 
-    let restore = |only| node.coffer(&words(&format!("backup restore -i {key} {only} {backup}")));
+    let restore = |flags| node.coffer(&words(&format!("backup restore -i {key} {flags} {backup}")));
     refused(restore("--only db --only typo"), "no secret named 'typo'");
     let restored = restore("--only db --only prod/key").word();
     assert_eq!(restored, "db: restored as version 3\nprod/key: restored as version 1");
-    for (what, expected) in
+    for (selector, expected) in
         [("db", "saved"), ("db@previous", "newer"), ("other", "newer"), ("--field a prod/key", "b")]
     {
-        assert_eq!(as_root(&node, &format!("secret read {what}")), expected, "{what}");
+        assert_eq!(as_root(&node, &format!("secret read {selector}")), expected, "{selector}");
     }
     daemon.stop();
 }
@@ -63,8 +63,8 @@ fn restored_secrets_keep_their_expiry() {
     as_root(&old, "secret rotate --generate --expires never db");
     for (node, flags) in [(&old, "--only db"), (&new, "")] {
         as_root(node, &format!("backup restore -i {key} {flags} {backup}"));
-        let shown = as_root(node, "secret inspect db -f {{.Expiry.MaxAge}},{{.Expiry.WarnAt}}");
-        assert_eq!(shown, "9d,2001-01-30T23:00:00Z");
+        let expiry = as_root(node, "secret inspect db -f {{.Expiry.MaxAge}},{{.Expiry.WarnAt}}");
+        assert_eq!(expiry, "9d,2001-01-30T23:00:00Z");
         assert!(as_root(node, "status --format json").contains("expired: db on 2001-01-31"));
     }
 }

@@ -16,10 +16,10 @@ use crate::bad_input::UNPRIVILEGED_UID;
 fn refused(node: &Node, command: Command, text: &str) {
     match Daemon::try_start(node, command) {
         Ok(daemon) => panic!("the daemon started unexpectedly:\n{}", daemon.log()),
-        Err(ended) => {
-            assert_eq!(ended.status.code(), Some(1), "{}", ended.log);
-            assert!(ended.log.contains("ERROR"), "{}", ended.log);
-            assert!(ended.log.contains(text), "expected \"{text}\", got: {}", ended.log);
+        Err(exit) => {
+            assert_eq!(exit.status.code(), Some(1), "{}", exit.log);
+            assert!(exit.log.contains("ERROR"), "{}", exit.log);
+            assert!(exit.log.contains(text), "expected \"{text}\", got: {}", exit.log);
         }
     }
 }
@@ -27,20 +27,20 @@ fn refused(node: &Node, command: Command, text: &str) {
 #[test]
 fn unreachable_daemon_error_includes_socket_and_hint() {
     let node = Node::for_test();
-    let start = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
-    let output = |reason: &str, advice: &str| {
+    let start_hint = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
+    let message = |reason: &str, advice: &str| {
         format!("cannot reach cofferd at unix://{}: {reason}; {advice}", node.socket().display())
     };
-    node.coffer(&["secret", "ls"]).refused(&output("no such socket", start));
+    node.coffer(&["secret", "ls"]).refused(&message("no such socket", start_hint));
     node.start_cluster().kill();
-    node.coffer(&["secret", "ls"]).refused(&output("connection refused", start));
+    node.coffer(&["secret", "ls"]).refused(&message("connection refused", start_hint));
     fs::remove_file(node.socket()).unwrap();
     fs::write(node.socket(), "").unwrap();
-    let elsewhere = "pass the path to cofferd's socket with -H";
-    node.coffer(&["secret", "ls"]).refused(&output("it is not a socket", elsewhere));
+    let socket_hint = "pass the path to cofferd's socket with -H";
+    node.coffer(&["secret", "ls"]).refused(&message("it is not a socket", socket_hint));
     fs::remove_file(node.socket()).unwrap();
     node.start().stop();
-    node.coffer(&["secret", "ls"]).refused(&output("no such socket", start));
+    node.coffer(&["secret", "ls"]).refused(&message("no such socket", start_hint));
 }
 
 // Covers case 36 in docs/attacks.md.
@@ -55,8 +55,8 @@ fn state_directory_accessible_to_others_is_rejected() {
             "{path} can be read or written by others (mode {mode:04o}); fix it with: chmod 0700 {path}"
         );
         refused(&node, node.cofferd(), &text);
-        let found = fs::metadata(node.state_dir()).unwrap().permissions().mode();
-        assert_eq!(found & 0o7777, mode, "the mode should be unchanged");
+        let actual = fs::metadata(node.state_dir()).unwrap().permissions().mode();
+        assert_eq!(actual & 0o7777, mode, "the mode should be unchanged");
         assert_eq!(fs::read_dir(node.state_dir()).unwrap().count(), 0);
     }
     assert!(!node.run_dir().exists());
@@ -79,11 +79,11 @@ fn key_file_readable_by_others_is_rejected() {
             refused(&node, node.cofferd(), &text);
         }
         fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
-        let elsewhere = node.scratch().path(name);
-        fs::rename(&path, &elsewhere).unwrap();
-        std::os::unix::fs::symlink(&elsewhere, &path).unwrap();
+        let target = node.scratch().path(name);
+        fs::rename(&path, &target).unwrap();
+        std::os::unix::fs::symlink(&target, &path).unwrap();
         refused(&node, node.cofferd(), &format!("{} is not a regular file", path.display()));
-        fs::rename(&elsewhere, &path).unwrap();
+        fs::rename(&target, &path).unwrap();
     }
     node.start().stop();
 }
@@ -118,16 +118,16 @@ fn port_conflict_names_the_process_and_suggests_a_fix() {
     // Only root can see which process owns a socket.
     let holder =
         if is_root() { format!("(process {})", std::process::id()) } else { String::new() };
-    let taken = TcpListener::bind(&address).unwrap();
+    let listener = TcpListener::bind(&address).unwrap();
     let daemon = node.start();
     let run = node.coffer(&["cluster", "init"]);
     for part in [format!("{address} is already in use").as_str(), &holder, "--listen-addr"] {
         assert!(run.code == Some(1) && run.stderr.contains(part), "{part}: {run:?}");
     }
-    drop(taken);
+    drop(listener);
     node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
-    let _taken = TcpListener::bind(&address).unwrap();
+    let _listener = TcpListener::bind(&address).unwrap();
     refused(&node, node.cofferd(), &format!("{address} is already in use"));
 }
 

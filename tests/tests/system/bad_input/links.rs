@@ -25,10 +25,10 @@ fn host_symlinks_do_not_redirect_secrets() {
     let victim = node.scratch().path("victim");
     fs::create_dir(&victim).unwrap();
     fs::write(victim.join("pw"), "as it was").unwrap();
-    let shown = victim.display();
-    for (count, layout) in [
-        format!("ln -s {shown} /run/secrets"),
-        format!("mkdir /run/secrets; ln -s {shown}/pw /run/secrets/pw"),
+    let target = victim.display();
+    for (index, layout) in [
+        format!("ln -s {target} /run/secrets"),
+        format!("mkdir /run/secrets; ln -s {target}/pw /run/secrets/pw"),
         "ln -s /run/secrets /run/secrets".to_owned(),
         "touch /run/secrets".to_owned(),
     ]
@@ -36,11 +36,11 @@ fn host_symlinks_do_not_redirect_secrets() {
     .enumerate()
     {
         let daemon = Daemon::start(&node, on_another_host(&layout, &node.cofferd()));
-        if count == 0 {
+        if index == 0 {
             node.coffer(&["cluster", "init"]).assert_ok();
             node.secret("pw", b"the value");
         }
-        let name = format!("web-{count}");
+        let name = format!("web-{index}");
         let script =
             "stat -c %F /run/secrets /run/secrets/pw; cat /run/secrets/pw; echo; sleep 100";
         node.service(&name, &["pw"], script);

@@ -42,12 +42,12 @@ fn under_umask(umask: &str, command: &Command) -> Command {
 }
 
 fn assert_all_private(node: &Node) {
-    let mut seen = 0;
-    let mut open = vec![node.state_dir(), node.run_dir()];
-    while let Some(path) = open.pop() {
-        let found = fs::symlink_metadata(&path).unwrap();
-        let mode = found.permissions().mode() & 0o7777;
-        let kind = found.file_type();
+    let mut count = 0;
+    let mut pending = vec![node.state_dir(), node.run_dir()];
+    while let Some(path) = pending.pop() {
+        let metadata = fs::symlink_metadata(&path).unwrap();
+        let mode = metadata.permissions().mode() & 0o7777;
+        let kind = metadata.file_type();
         let allowed: &[u32] = match () {
             // If the group `coffer` exists, it may traverse this directory to reach the socket.
             () if path == node.run_dir() => &[0o700, 0o710],
@@ -56,12 +56,12 @@ fn assert_all_private(node: &Node) {
             () => &[0o600],
         };
         assert!(allowed.contains(&mode), "{}: {mode:04o}", path.display());
-        seen += 1;
+        count += 1;
         if kind.is_dir() {
-            open.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         }
     }
     let expected: [PathBuf; 3] =
         ["disk.key", "node", "keyring"].map(|name| node.state_dir().join("cluster").join(name));
-    assert!(expected.iter().all(|path| path.exists()) && seen > expected.len());
+    assert!(expected.iter().all(|path| path.exists()) && count > expected.len());
 }

@@ -16,21 +16,21 @@ fn rotated_and_rejected_values_do_not_leak() {
     let markers: Vec<Marker> = (0..6).map(|_| Marker::new()).collect();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        let watch = scope.spawn(|| search::watch_processes(&markers, &is_over));
-        let passed = StopWatcher(&is_over);
+        let watcher = scope.spawn(|| search::watch_processes(&markers, &is_over));
+        let guard = StopWatcher(&is_over);
         rotate_and_refuse(&node, &markers);
-        drop(passed);
-        assert_eq!(watch.join().unwrap(), Vec::<String>::new());
+        drop(guard);
+        assert_eq!(watcher.join().unwrap(), Vec::<String>::new());
     });
 }
 
 fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     let daemon = start_with_trace_logs(node, "text");
     node.coffer(&["cluster", "init"]).assert_ok();
-    let value = |at: usize| markers[at].text().as_bytes();
+    let value = |index: usize| markers[index].text().as_bytes();
     let mut output = Vec::new();
-    let mut run = |args: &[&str], at: usize| {
-        let run = node.coffer_reading(args, value(at));
+    let mut run = |args: &[&str], index: usize| {
+        let run = node.coffer_reading(args, value(index));
         output.push(run.stdout);
         output.push(run.stderr);
         run.code
@@ -38,29 +38,29 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     assert_eq!(run(&["secret", "create", "db", "-"], 0), Some(0));
     assert_eq!(run(&["secret", "rotate", "db", "-"], 1), Some(0));
     assert_eq!(run(&["secret", "rotate", "--activate=false", "db", "-"], 2), Some(0));
-    for refused in [
+    for args in [
         &["secret", "create", "DB", "-"][..],
         &["secret", "create", "no//name", "-"],
         &["secret", "rotate", "missing", "-"],
         &["secret", "rotate", "--label", "current", "db", "-"],
     ] {
-        assert_eq!(run(refused, 3), Some(1), "{refused:?}");
+        assert_eq!(run(args, 3), Some(1), "{args:?}");
     }
     // Put the input file in a separate directory, which is not searched for leaks.
-    let own = Scratch::new();
-    let file = format!("db={}", own.file("value", value(4)).display());
+    let input_dir = Scratch::new();
+    let file = format!("db={}", input_dir.file("value", value(4)).display());
     assert_eq!(run(&["secret", "rotate", &file], 4), Some(0));
     // A value passed as an argument is treated as a file name and echoed in the error, but only to
     // the user who typed it.
     assert_eq!(run(&["secret", "rotate", "db", "no-such-file"], 5), Some(1));
-    for read in [&["secret", "inspect", "db"][..], &["secret", "versions", "db"], &["secret", "ls"]]
+    for args in [&["secret", "inspect", "db"][..], &["secret", "versions", "db"], &["secret", "ls"]]
     {
-        assert_eq!(run(read, 5), Some(0));
+        assert_eq!(run(args, 5), Some(0));
     }
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
-    let all = format!("{audit}{}{}", output.concat(), daemon.log());
+    let combined = format!("{audit}{}{}", output.concat(), daemon.log());
     assert!(audit.contains("Secrets/Rotate"), "the audit log should not be empty");
-    assert!(markers.iter().all(|marker| !marker.is_in(all.as_bytes())));
+    assert!(markers.iter().all(|marker| !marker.is_in(combined.as_bytes())));
     assert_no_leaks(node, markers, "after rotating");
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     let keyring = || KeyFiles::of(node).keyring;
@@ -94,9 +94,9 @@ fn tokens_and_keys_do_not_leak() {
     // The disk key is stored unencrypted in exactly one file.
     let disk_key = [Marker::of(before.disk_key.expose())];
     let (files, _) = search::files_with(&disk_key, node.scratch().folder());
-    let kept = node.state_dir().join("cluster/disk.key");
-    assert_eq!(files, [kept.display().to_string()]);
-    assert!(disk_key[0].is_in(&fs::read(kept).unwrap()));
+    let key_path = node.state_dir().join("cluster/disk.key");
+    assert_eq!(files, [key_path.display().to_string()]);
+    assert!(disk_key[0].is_in(&fs::read(key_path).unwrap()));
     assert!(!disk_key[0].is_in(daemon.log().as_bytes()));
     daemon.stop();
     assert_no_leaks(&node, &markers, "after shutdown");

@@ -47,72 +47,72 @@ impl Marker {
 fn forms_of(bytes: &[u8]) -> Vec<Vec<u8>> {
     let lower: String = HEXLOWER.encode(bytes);
     let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
-    for url in [false, true] {
-        forms.extend((0..3).map(|shift| inner_base64(&bytes[shift..], url)));
+    for url_safe in [false, true] {
+        forms.extend((0..3).map(|shift| inner_base64(&bytes[shift..], url_safe)));
     }
     forms
 }
 
 /// Encodes only complete three-byte groups, whose encoding does not depend on the surrounding
 /// bytes.
-fn inner_base64(bytes: &[u8], url: bool) -> Vec<u8> {
-    let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let letter = |six: usize| match (letters[six], url) {
+fn inner_base64(bytes: &[u8], url_safe: bool) -> Vec<u8> {
+    let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let encode = |sextet: usize| match (alphabet[sextet], url_safe) {
         (b'+', true) => b'-',
         (b'/', true) => b'_',
-        (letter, _) => letter,
+        (c, _) => c,
     };
     let groups = bytes.chunks_exact(3).map(|group| {
         let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte));
-        [18, 12, 6, 0].map(|shift| letter((bits >> shift) & 63))
+        [18, 12, 6, 0].map(|shift| encode((bits >> shift) & 63))
     });
     groups.flatten().collect()
 }
 
 fn contains(bytes: &[u8], form: &[u8]) -> bool {
     let mut rest = bytes;
-    while let Some(at) = rest.iter().position(|byte| *byte == form[0]) {
-        if rest[at..].starts_with(form) {
+    while let Some(position) = rest.iter().position(|byte| *byte == form[0]) {
+        if rest[position..].starts_with(form) {
             return true;
         }
-        rest = &rest[at + 1..];
+        rest = &rest[position + 1..];
     }
     false
 }
 
 /// Returns the files under a directory that contain a marker, and the number of files searched.
-pub(crate) fn files_with(markers: &[Marker], folder: &Path) -> (Vec<String>, usize) {
-    let mut found = Vec::new();
+pub(crate) fn files_with(markers: &[Marker], dir: &Path) -> (Vec<String>, usize) {
+    let mut matches = Vec::new();
     let mut searched = 0;
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
         let kind = entry.file_type().unwrap();
         if kind.is_dir() {
-            let (below, more) = files_with(markers, &path);
-            found.extend(below);
-            searched += more;
+            let (nested, count) = files_with(markers, &path);
+            matches.extend(nested);
+            searched += count;
         } else if kind.is_file() {
             // A file that has vanished was either deleted, or renamed and is searched under its new
             // name.
             let bytes = without_empty_blocks(&fs::read(&path).unwrap_or_default());
             searched += 1;
-            let is_there = markers.iter().any(|marker| marker.is_in(&bytes));
-            found.extend(is_there.then(|| path.display().to_string()));
+            let has_marker = markers.iter().any(|marker| marker.is_in(&bytes));
+            matches.extend(has_marker.then(|| path.display().to_string()));
         }
     }
-    (found, searched)
+    (matches, searched)
 }
 
 /// Drops all-zero blocks. No marker starts or ends with that many zeros, so none is split.
 fn without_empty_blocks(bytes: &[u8]) -> Vec<u8> {
     let zeros = [0; BLOCK];
-    let mut kept = Vec::new();
+    let mut filtered = Vec::new();
     for block in bytes.chunks(BLOCK) {
         if block != &zeros[..block.len()] {
-            kept.extend_from_slice(block);
+            filtered.extend_from_slice(block);
         }
     }
-    kept
+    filtered
 }
 
 /// Returns the process command lines and environments that contain a marker, among those that this
@@ -121,18 +121,18 @@ pub(crate) fn processes_with(markers: &[Marker]) -> Vec<String> {
     let files = pids()
         .into_iter()
         .flat_map(|pid| ["cmdline", "environ"].map(|name| format!("/proc/{pid}/{name}")));
-    let holds = |file: &String| {
+    let has_marker = |file: &String| {
         let bytes = fs::read(file).unwrap_or_default();
         markers.iter().any(|marker| marker.is_in(&bytes))
     };
-    files.filter(holds).collect()
+    files.filter(has_marker).collect()
 }
 
 /// Scans all processes repeatedly until `is_over` is set.
 pub(crate) fn watch_processes(markers: &[Marker], is_over: &AtomicBool) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut matches = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
-        found.extend(processes_with(markers));
+        matches.extend(processes_with(markers));
     }
-    found
+    matches
 }

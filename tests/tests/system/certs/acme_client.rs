@@ -58,8 +58,8 @@ pub(super) struct Reply {
 impl Reply {
     #[track_caller]
     pub(super) fn header(&self, name: &str) -> String {
-        let found = self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        found.unwrap_or_else(|| panic!("no {name} in {self:?}")).to_owned()
+        let value = self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        value.unwrap_or_else(|| panic!("no {name} in {self:?}")).to_owned()
     }
 
     #[track_caller]
@@ -104,19 +104,19 @@ impl Server {
         format!("https://{}{}", self.host, path(resource))
     }
 
-    pub(super) fn send(&self, method: &str, to: &str, kind: &str, body: &str) -> Option<Reply> {
+    pub(super) fn send(&self, method: &str, resource: &str, content_type: &str, body: &str) -> Option<Reply> {
         let name = self.addr.split(':').next()?.to_owned().try_into().unwrap();
         let socket = TcpStream::connect(&self.addr).ok()?;
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).and(socket.set_nodelay(true)).unwrap();
         let tls = ClientConnection::new(Arc::clone(&self.tls), name).unwrap();
         let mut stream = StreamOwned::new(tls, socket);
         let mut text = String::new();
-        let path = path(to);
+        let path = path(resource);
         let host = &self.host;
         let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
-             Content-Type: {kind}\r\nContent-Length: {length}\r\n\r\n{body}"
+             Content-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n{body}"
         );
         stream.write_all(request.as_bytes()).ok()?;
         stream.read_to_string(&mut text).ok();
@@ -211,8 +211,8 @@ impl Client {
 
 pub(super) fn identifiers(names: &[&str]) -> Value {
     let kind = |name: &str| if name.starts_with("10.") { "ip" } else { "dns" };
-    let all: Vec<_> = names.iter().map(|name| json!({"type": kind(name), "value": name})).collect();
-    json!({"identifiers": all})
+    let identifiers: Vec<_> = names.iter().map(|name| json!({"type": kind(name), "value": name})).collect();
+    json!({"identifiers": identifiers})
 }
 
 pub(super) fn csr(names: &[&str], key: &KeyPair) -> Vec<u8> {
@@ -228,7 +228,7 @@ pub(super) fn jwk(key: &KeyPair) -> Value {
 }
 
 fn jws<S: AsRef<[u8]>>(header: Value, payload: &str, sign: impl Fn(&[u8]) -> S) -> Value {
-    let [header, payload] = [&header.to_string(), payload].map(|one| encode_url(one.as_bytes()));
+    let [header, payload] = [&header.to_string(), payload].map(|part| encode_url(part.as_bytes()));
     let signature = encode_url(sign(format!("{header}.{payload}").as_bytes()).as_ref());
     json!({"protected": header, "payload": payload, "signature": signature})
 }

@@ -35,13 +35,13 @@ fn with_server(test: impl FnOnce(&Node, &Server, &Eab)) {
 /// Sends four requests at once, and returns their statuses in ascending order.
 fn race(request: impl Fn() -> u16 + Sync) -> [u16; 4] {
     let mut statuses =
-        thread::scope(|scope| [(); 4].map(|()| scope.spawn(&request)).map(|it| it.join().unwrap()));
+        thread::scope(|scope| [(); 4].map(|()| scope.spawn(&request)).map(|handle| handle.join().unwrap()));
     statuses.sort_unstable();
     statuses
 }
 
 fn certificate_id(chain: &[Vec<u8>]) -> String {
-    let [leaf, issuer] = [0, 1].map(|at| Summary::of_der(&chain[at]).unwrap());
+    let [leaf, issuer] = [0, 1].map(|index| Summary::of_der(&chain[index]).unwrap());
     format!("{}.{}", encode_url(&issuer.key_id), encode_url(leaf.serial.unwrap().bytes()))
 }
 
@@ -94,9 +94,9 @@ fn requests_signed_for_another_server_cannot_be_relayed() {
         assert!(
             evil.post(&url, &jws).problem(403, "unauthorized").to_string().contains("api-name")
         );
-        let own = rcgen::generate_simple_self_signed([]).unwrap();
-        let cert = own.cert.pem();
-        let key = own.signing_key.serialize_pem();
+        let self_signed = rcgen::generate_simple_self_signed([]).unwrap();
+        let cert = self_signed.cert.pem();
+        let key = self_signed.signing_key.serialize_pem();
         let request = v1::AcmeRequest { url, jws: jws.to_string().into() }.encode_to_vec();
         for wire in [Wire::remote(&api_addr(node), &server.ca, &cert, &key), Wire::of(node)] {
             let code = wire.code("/coffer.v1.Acme/Submit", request.clone());
@@ -109,13 +109,13 @@ fn requests_signed_for_another_server_cannot_be_relayed() {
 fn registration_needs_a_valid_external_account_binding() {
     with_server(|node, server, eab| {
         let client = Client::new(server);
-        let single = Eab::create(node, SHOP);
-        assert_eq!(race(|| Client::new(server).register(&single).status), [201, 403, 403, 403]);
+        let single_use = Eab::create(node, SHOP);
+        assert_eq!(race(|| Client::new(server).register(&single_use).status), [201, 403, 403, 403]);
         client.post("new-account", json!({})).problem(403, "externalAccountRequired");
         let lookup = || client.post("new-account", json!({"onlyReturnExisting": true}));
-        let expected = client.register(&single).problem(403, "unauthorized");
+        let expected = client.register(&single_use).problem(403, "unauthorized");
         for binding in [
-            single.binding(server, &client.key, json!({"kid": eab.id})),
+            single_use.binding(server, &client.key, json!({"kid": eab.id})),
             eab.binding(server, &client.key, json!({"kid": "0".repeat(25)})),
             eab.binding(server, &client.key, json!({"alg": "none"})),
             eab.binding(server, &client.key, json!({"nonce": server.nonce()})),
@@ -127,8 +127,8 @@ fn registration_needs_a_valid_external_account_binding() {
         }
         lookup().problem(400, "accountDoesNotExist");
         assert_eq!(race(|| client.register(eab).status), [200, 200, 200, 201]);
-        let listed = as_root(node, "cert acme ls");
-        assert!(listed.contains("1/10") && listed.contains("used up"), "{listed}");
+        let listing = as_root(node, "cert acme ls");
+        assert!(listing.contains("1/10") && listing.contains("used up"), "{listing}");
 
         let account = lookup().header("location");
         let as_account = json!({"kid": account, "jwk": null});
@@ -148,21 +148,21 @@ fn registration_needs_a_valid_external_account_binding() {
 fn key_change_needs_both_keys() {
     with_server(|_, server, eab| {
         let [mut client, other] = [(); 2].map(|()| Client::registered(server, eab));
-        let next = Client::new(server);
-        let change = |signer: &Client, new: &Client, account: &Client, old: &Client| {
+        let new_client = Client::new(server);
+        let change_key = |signer: &Client, new: &Client, account: &Client, old: &Client| {
             let body = json!({"account": account.account, "oldKey": jwk(&old.key)}).to_string();
             let header = json!({"nonce": null, "kid": null, "jwk": jwk(&new.key)});
             client.post("key-change", signer.sign("key-change", &body, header))
         };
-        let taken = change(&other, &other, &client, &client);
-        assert_eq!((taken.status, Some(taken.header("location"))), (409, other.account.clone()));
-        change(&client, &next, &client, &client).problem(400, "malformed");
-        change(&next, &next, &other, &client).problem(400, "malformed");
-        change(&next, &next, &client, &other).problem(400, "malformed");
-        let statuses = race(|| change(&next, &next, &client, &client).status);
+        let conflict = change_key(&other, &other, &client, &client);
+        assert_eq!((conflict.status, Some(conflict.header("location"))), (409, other.account.clone()));
+        change_key(&client, &new_client, &client, &client).problem(400, "malformed");
+        change_key(&new_client, &new_client, &other, &client).problem(400, "malformed");
+        change_key(&new_client, &new_client, &client, &other).problem(400, "malformed");
+        let statuses = race(|| change_key(&new_client, &new_client, &client, &client).status);
         assert_eq!(statuses, [200, 400, 400, 400]);
         client.order(WWW, json!({})).problem(400, "malformed");
-        client.key = next.key;
+        client.key = new_client.key;
         client.order(WWW, json!({})).json(201);
     });
 }
@@ -185,13 +185,13 @@ fn orders_are_limited_to_the_keys_names() {
         let names = ["*.shop.example", "Shop.Example", "shop.example.", "10.1.2.3"];
         let order = client.order(&names, json!({"profile": "web"})).json(201);
         assert_eq!(order["identifiers"], identifiers(&names)["identifiers"]);
-        let [wild, plain] = [0, 1].map(|at| client.read(&order["authorizations"][at]).json(200));
-        assert_eq!(wild["identifier"]["value"], "shop.example");
-        assert_eq!((wild.get("wildcard"), plain.get("wildcard")), (Some(&json!(true)), None));
+        let [wildcard, plain] = [0, 1].map(|index| client.read(&order["authorizations"][index]).json(200));
+        assert_eq!(wildcard["identifier"]["value"], "shop.example");
+        assert_eq!((wildcard.get("wildcard"), plain.get("wildcard")), (Some(&json!(true)), None));
         let orders = &client.read(&json!(client.account)).json(200)["orders"];
-        let listed = &client.read(orders).json(200)["orders"][0];
-        assert_eq!(client.read(listed).json(200), order);
-        for url in [&json!(client.account), orders, listed, &order["authorizations"][0]] {
+        let order_url = &client.read(orders).json(200)["orders"][0];
+        assert_eq!(client.read(order_url).json(200), order);
+        for url in [&json!(client.account), orders, order_url, &order["authorizations"][0]] {
             other.read(url).problem(404, "malformed");
         }
         let request = csr(&names, &KeyPair::generate().unwrap());
@@ -210,8 +210,8 @@ fn finalize_issues_one_certificate_for_the_ordered_names() {
         let names = ["a.shop.example", "b.shop.example"];
         let key = KeyPair::generate().unwrap();
         let order = client.order(&names, json!({})).json(201);
-        let good = csr(&names, &key);
-        let mut forged = good.clone();
+        let valid_csr = csr(&names, &key);
+        let mut forged = valid_csr.clone();
         *forged.last_mut().unwrap() ^= 1;
         for request in [
             csr(&names[..1], &key),
@@ -219,18 +219,18 @@ fn finalize_issues_one_certificate_for_the_ordered_names() {
             csr(&[names[0], "bank.example"], &key),
             csr(&names, &client.key),
             csr(&names, &other.key),
-            [&good[..], &[0]].concat(),
+            [&valid_csr[..], &[0]].concat(),
             forged,
         ] {
             client.finalize(&order, &request).problem(400, "badCSR");
         }
-        assert_eq!(race(|| client.finalize(&order, &good).status), [200, 403, 403, 403]);
+        assert_eq!(race(|| client.finalize(&order, &valid_csr).status), [200, 403, 403, 403]);
         assert_eq!(as_root(node, "cert ls --all -q").lines().count(), 1);
 
         let in_days = |days: u64| clock::now().plus(days * 86_400_000_000_000);
-        let end = in_days(90);
-        let (chain, _) = client.issue(WWW, json!({"notAfter": end.to_second()}));
-        assert_eq!(Summary::of_der(&chain[0]).unwrap().not_after_secs, end.secs());
+        let not_after = in_days(90);
+        let (chain, _) = client.issue(WWW, json!({"notAfter": not_after.to_second()}));
+        assert_eq!(Summary::of_der(&chain[0]).unwrap().not_after_secs, not_after.secs());
         for (field, days) in [("notAfter", 91), ("notAfter", 0), ("notBefore", 1)] {
             client.order(WWW, json!({field: in_days(days).to_second()})).problem(400, "malformed");
         }
@@ -249,16 +249,16 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
             end.secs().saturating_sub(clock::now().secs()) / 86_400
         };
         assert!((44..=60).contains(&days_left()));
-        for foreign in ["x", "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE", &format!("AAAA{id}")] {
-            server.get(&format!("renewal-info/{foreign}")).problem(404, "malformed");
+        for foreign_id in ["x", "aYhba4dGQEHhs3uEe6CuLN4ByNQ.AIdlQyE", &format!("AAAA{id}")] {
+            server.get(&format!("renewal-info/{foreign_id}")).problem(404, "malformed");
         }
 
         // An attacker presents a certificate with the same serial number and its own key.
         let stranger = Client::new(server);
-        let mut twin = rcgen::CertificateParams::default();
+        let mut forged = rcgen::CertificateParams::default();
         let serial = Summary::of_der(&chain[0]).unwrap().serial.unwrap();
-        twin.serial_number = Some(serial.bytes().to_vec().into());
-        stranger.revoke(twin.self_signed(&stranger.key).unwrap().der(), 0).json(403);
+        forged.serial_number = Some(serial.bytes().to_vec().into());
+        stranger.revoke(forged.self_signed(&stranger.key).unwrap().der(), 0).json(403);
         stranger.revoke(&chain[0], 0).problem(403, "unauthorized");
         other.revoke(&chain[0], 0).problem(403, "unauthorized");
         client.revoke(&chain[0], 7).problem(400, "badRevocationReason");
@@ -270,17 +270,17 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
         other.order(WWW, replaces()).problem(403, "unauthorized");
         client.order(&["shop.example"], replaces()).problem(400, "malformed");
         assert_eq!(client.order(WWW, replaces()).json(201)["replaces"], id);
-        let (next, holder) = client.issue(WWW, replaces());
+        let (replacement, holder) = client.issue(WWW, replaces());
         client.order(WWW, replaces()).problem(409, "alreadyReplaced");
-        holder.revoke(&next[0], 1).json(200);
+        holder.revoke(&replacement[0], 1).json(200);
         assert_eq!(as_root(node, "cert ls -q"), "");
         let audit = as_root(node, "audit --format json");
         let account = client.account.as_ref().unwrap().rsplit('/').next().unwrap();
-        for by in [&format!("account {account}"), "the certificate's key"] {
-            assert!(audit.contains(&format!("({by} at 127.")), "{audit}");
+        for actor in [&format!("account {account}"), "the certificate's key"] {
+            assert!(audit.contains(&format!("({actor} at 127.")), "{audit}");
         }
         assert_eq!(
-            audit.lines().filter(|it| it.contains(&serial.to_string())).count(),
+            audit.lines().filter(|line| line.contains(&serial.to_string())).count(),
             2,
             "{audit}"
         );
@@ -290,7 +290,7 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
 fn key_never_exceeds_the_rights_of_its_creator() {
-    with_server(|node, server, roots| {
+    with_server(|node, server, root_eab| {
         let pat = Person::new("pat").invited(node, "--role admin --names shop-*");
         let create = |flags: &str| pat.coffer(&format!("cert acme create {flags}"));
         refused(create(SHOP), "may not");
@@ -298,23 +298,23 @@ fn key_never_exceeds_the_rights_of_its_creator() {
         refused(create("--dns .coffer.internal"), "");
         let eab = Eab::of(create("--service shop-web --dns .coffer.internal --uses 2"));
         let client = Client::registered(server, &eab);
-        let own = ["shop-web.coffer.internal"];
+        let names = ["shop-web.coffer.internal"];
         client.order(&["bank.coffer.internal"], json!({})).problem(400, "rejectedIdentifier");
-        client.issue(&own, json!({}));
-        let listed = pat.coffer("cert acme ls").assert_ok();
-        assert!(listed.contains(&eab.id) && !listed.contains(&roots.id), "{listed}");
-        refused(pat.coffer(&format!("cert acme rm {}", roots.id)), "not found");
+        client.issue(&names, json!({}));
+        let listing = pat.coffer("cert acme ls").assert_ok();
+        assert!(listing.contains(&eab.id) && !listing.contains(&root_eab.id), "{listing}");
+        refused(pat.coffer(&format!("cert acme rm {}", root_eab.id)), "not found");
 
-        let order = client.order(&own, json!({})).json(201);
+        let order = client.order(&names, json!({})).json(201);
         as_root(node, "access revoke pat admin shop-*");
-        let request = csr(&own, &KeyPair::generate().unwrap());
+        let request = csr(&names, &KeyPair::generate().unwrap());
         client.finalize(&order, &request).problem(403, "unauthorized");
         Client::new(server).register(&eab).problem(403, "unauthorized");
         assert!(as_root(node, "cert acme ls").contains("suspended"));
 
-        let client = Client::registered(server, roots);
-        refused(node.coffer(&words("cert profile rm web")), &roots.id);
-        as_root(node, &format!("cert acme rm {}", roots.id));
+        let client = Client::registered(server, root_eab);
+        refused(node.coffer(&words("cert profile rm web")), &root_eab.id);
+        as_root(node, &format!("cert acme rm {}", root_eab.id));
         client.order(WWW, json!({})).problem(400, "accountDoesNotExist");
         as_root(node, "cert profile rm web");
     });
@@ -361,23 +361,23 @@ fn state_survives_key_rotation_and_restart() {
 fn nonces_and_accounts_work_on_every_manager() {
     let nodes = serving_nodes::<3>();
     let mut daemons = cluster::form(&nodes);
-    let at = cluster::leader(&nodes.each_ref());
-    let leader = &nodes[at];
-    let survivor = &nodes[(at + 1) % 3];
+    let leader_index = cluster::leader(&nodes.each_ref());
+    let leader = &nodes[leader_index];
+    let survivor = &nodes[(leader_index + 1) % 3];
     let (first, eab) = prepare(leader);
     let leader_id = cluster::id(leader);
     let mut client = Client::registered(&first, &eab);
-    let [spent, unused, read] = [(); 3].map(|()| json!({"nonce": first.nonce()}));
+    let [spent, unused, contested] = [(); 3].map(|()| json!({"nonce": first.nonce()}));
     let payload = identifiers(WWW).to_string();
     let order = client.send("new-order", &payload, spent.clone()).json(201);
 
-    daemons.remove(at).kill();
+    daemons.remove(leader_index).kill();
     cluster::wait_for_write(survivor);
     client.server = Server::of(survivor);
     client.send("new-order", &payload, spent).problem(400, "badNonce");
     client.send("new-order", &payload, unused).json(201);
     let account = client.account.clone().unwrap();
-    assert_eq!(race(|| client.send(&account, "", read.clone()).status), [200, 400, 400, 400]);
+    assert_eq!(race(|| client.send(&account, "", contested.clone()).status), [200, 400, 400, 400]);
 
     // A former manager knows the HMAC key, but not the keys of the accounts.
     cluster::demote(survivor, &leader_id);

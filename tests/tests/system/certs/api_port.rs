@@ -79,11 +79,11 @@ fn every_manager_follows_the_api_port_setting() {
 
     refused(first.coffer(&words("cluster update --api-addr 203.0.113.9:2376")), "cannot listen");
     assert!(serves(first, &ca), "a mistake must not close the old address");
-    let moved = api_addr(first).replace(":2376", ":2375");
-    assert!(as_root(second, "cluster update --api-addr 2375").contains(&moved));
-    assert!(TcpStream::connect(&moved).is_ok() && !nodes.iter().any(is_open));
+    let new_addr = api_addr(first).replace(":2376", ":2375");
+    assert!(as_root(second, "cluster update --api-addr 2375").contains(&new_addr));
+    assert!(TcpStream::connect(&new_addr).is_ok() && !nodes.iter().any(is_open));
     as_root(second, "cluster update --api-addr none");
-    assert!(TcpStream::connect(&moved).is_err());
+    assert!(TcpStream::connect(&new_addr).is_err());
     assert_eq!(as_root(first, "service ps -q web"), tasks);
 }
 
@@ -110,9 +110,9 @@ fn api_port_opens_after_init_and_after_unlocking() {
 fn operators_certificate_is_reloaded_when_rotated() {
     let [node] = nodes();
     let daemon = node.start_cluster();
-    let (old, old_key) = pair();
-    let (new, new_key) = pair();
-    for (name, value) in [("cert", &old), ("key", &old_key), ("other", &new_key)] {
+    let (old_cert, old_key) = pair();
+    let (new_cert, new_key) = pair();
+    for (name, value) in [("cert", &old_cert), ("key", &old_key), ("other", &new_key)] {
         node.secret(name, value.as_bytes());
     }
     let update = |flags| node.coffer(&words(&format!("cluster update --api-addr 2376 {flags}")));
@@ -126,24 +126,24 @@ fn operators_certificate_is_reloaded_when_rotated() {
     refused(update("--api-cert expired --api-key key"), "has expired");
     assert!(!is_open(&node));
     update("--api-cert cert --api-key key").assert_ok();
-    assert_eq!(as_root(&node, "cluster api --ca"), old.trim());
-    assert!(serves(&node, &old));
+    assert_eq!(as_root(&node, "cluster api --ca"), old_cert.trim());
+    assert!(serves(&node, &old_cert));
     refused(node.coffer(&words("secret rm key")), "in use by the API port");
 
     let rotate = |name, value: &str| {
         node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).succeeded();
     };
-    rotate("cert", &new);
+    rotate("cert", &new_cert);
     wait_until("status warns", || warns(&node, "does not match"));
-    assert!(serves(&node, &old));
+    assert!(serves(&node, &old_cert));
     daemon.stop();
     let _daemon = node.start();
-    wait_until("the old pair is served after a restart", || serves(&node, &old));
+    wait_until("the old pair is served after a restart", || serves(&node, &old_cert));
     rotate("key", &new_key);
-    assert!(serves(&node, &new) && !serves(&node, &old) && !warns(&node, "does not match"));
+    assert!(serves(&node, &new_cert) && !serves(&node, &old_cert) && !warns(&node, "does not match"));
 
     update("--api-cert none --api-name vault.example").assert_ok();
-    assert!(serves(&node, &as_root(&node, "cluster api --ca")) && !serves(&node, &new));
+    assert!(serves(&node, &as_root(&node, "cluster api --ca")) && !serves(&node, &new_cert));
     node.coffer(&words("secret rm key")).succeeded();
 }
 
@@ -152,13 +152,13 @@ fn operators_certificate_is_reloaded_when_rotated() {
 fn only_admins_can_change_the_api_port() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    let both = || <[String; 2]>::from(pair()).concat().into_bytes();
-    node.secret("tls", &both());
+    let bundle = || <[String; 2]>::from(pair()).concat().into_bytes();
+    node.secret("tls", &bundle());
     as_root(&node, "cluster update --api-addr 2376 --api-cert tls");
     let admin = Person::new("alice").invited(&node, "--role admin --names * --yes");
     let developer = Person::new("bob").invited(&node, "--role developer --names tls");
-    admin.coffer_reading("secret rotate tls -", &both()).succeeded();
-    refused(developer.coffer_reading("secret rotate tls -", &both()), "API port's certificate");
+    admin.coffer_reading("secret rotate tls -", &bundle()).succeeded();
+    refused(developer.coffer_reading("secret rotate tls -", &bundle()), "API port's certificate");
     refused(developer.coffer("secret rollback tls"), "API port's certificate");
     refused(developer.coffer("secret destroy tls --version 1 --yes"), "API port's certificate");
     refused(developer.coffer("cluster update --api-addr none"), "may");
@@ -214,8 +214,8 @@ fn roots_and_revocation_lists_are_public() {
     assert_eq!(http_get(&addr, "/certs/ca.pem").body.trim(), roots);
     // curl offers HTTP/2 as well, and reuses the connection for the second request.
     let url = format!("https://{NAME}/certs/ca.pem");
-    let twice = curl(&node, &ca, &format!("-w %{{num_connects}} {url} {url}")).assert_ok();
-    assert_eq!(twice, format!("{roots}\n1{roots}\n0"));
+    let output = curl(&node, &ca, &format!("-w %{{num_connects}} {url} {url}")).assert_ok();
+    assert_eq!(output, format!("{roots}\n1{roots}\n0"));
 
     let serial = as_root(&node, "cert ls -q");
     let before = http_get(&addr, "/certs/crl.pem").body;
@@ -236,8 +236,8 @@ fn roots_and_revocation_lists_are_public() {
 #[ignore = "needs curl: run .ci/run"]
 fn workload_certificates_cannot_log_in() {
     let [node, issuer] = nodes();
-    let (own, own_key) = pair();
-    let environment = [("CA", &own), ("CERT", &own), ("KEY", &own_key)].map(|(name, pem)| {
+    let (cert, key) = pair();
+    let environment = [("CA", &cert), ("CERT", &cert), ("KEY", &key)].map(|(name, pem)| {
         let path = node.scratch().path(name);
         fs::write(&path, pem).unwrap();
         (format!("COFFERD_TLS_{name}"), path.display().to_string())
@@ -245,12 +245,12 @@ fn workload_certificates_cannot_log_in() {
     let node = node.with_environment(environment.into());
     // The certificate comes from another cluster, so this one has no record of it.
     let daemon = node.start_cluster();
-    let _other = issuer.start_cluster();
+    let _issuer_daemon = issuer.start_cluster();
     fs::write(node.scratch().path("CA"), as_root(&issuer, "cert roots")).unwrap();
     as_root(&node, "cluster update --api-addr 2376");
-    let web = node.scratch().path("web").display().to_string();
-    as_root(&issuer, &format!("cert issue web --use client -o {web}"));
-    let ping = format!("-i --cert {web}/cert.pem --key {web}/key.pem https://{NAME}/_ping");
-    assert!(curl(&node, &own, &ping).stdout.starts_with("HTTP/1.1 401"));
+    let dir = node.scratch().path("web").display().to_string();
+    as_root(&issuer, &format!("cert issue web --use client -o {dir}"));
+    let ping = format!("-i --cert {dir}/cert.pem --key {dir}/key.pem https://{NAME}/_ping");
+    assert!(curl(&node, &cert, &ping).stdout.starts_with("HTTP/1.1 401"));
     wait_until("the reason is logged", || daemon.log().contains("a workload certificate cannot"));
 }

@@ -87,10 +87,10 @@ fn new_signer_and_aborted_rotation_keep_the_root() {
     let _daemon = node.start_cluster();
     let sh = shell(&node);
     sh.prints("coffer cert ca", "no CA for workloads yet");
-    let unused = sh.ok("coffer cert roots");
+    let old_roots = sh.ok("coffer cert roots");
     sh.prints("coffer cert ca", "in 10 years");
     sh.prints("coffer cert ca rotate --root", "The rotation has ended");
-    assert_ne!(sh.ok("coffer cert roots"), unused);
+    assert_ne!(sh.ok("coffer cert roots"), old_roots);
 
     let serial = issue(&sh, "old");
     sh.ok("coffer cert ca rotate; coffer cert ca rotate --root -d; coffer cert ca rotate --abort");

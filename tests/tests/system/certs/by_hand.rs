@@ -14,7 +14,7 @@ fn certificates_are_issued_and_revoked_through_a_follower() {
     let _daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
     let sh = Shell(&nodes[1 - leader]);
-    let other = Shell(&nodes[leader]);
+    let leader_sh = Shell(&nodes[leader]);
     let web = sh.ok("coffer cert issue -q -o web --service web");
     sh.ok("coffer cert profile create shop --dns .shop.example");
     let shop = sh.ok("coffer cert issue -q -o shop --profile shop --ttl 3d www.shop.example");
@@ -25,26 +25,26 @@ fn certificates_are_issued_and_revoked_through_a_follower() {
     assert!(!sh.trusts("nodes.pem", "web/cert.pem", "web"));
 
     sh.prints("openssl x509 -in web/cert.pem -noout -serial", &web.to_uppercase());
-    assert_eq!(other.ok("coffer cert ls -q"), format!("{shop}\n{web}"));
+    assert_eq!(leader_sh.ok("coffer cert ls -q"), format!("{shop}\n{web}"));
     assert_eq!(sh.ok("coffer cert ls -q -f service=web"), web);
     assert_eq!(sh.ok("coffer cert ls -q -f name=www.shop.example"), shop);
     let list = "coffer cert ls -f profile=shop --format '{{.Names}} {{.Expires}} {{.Status}}'";
     assert_eq!(sh.ok(list), "www.shop.example in 3 days valid");
     sh.fails("coffer cert ls -f service=", "needs exactly one value");
 
-    let check = |name| {
+    let verify_command = |name| {
         sh.ok("coffer cert roots --crl > crl.pem");
         format!("verify {name}/cert.pem web/ca.pem -crl_check_all -CRLfile crl.pem")
     };
-    sh.ok(&check("web"));
+    sh.ok(&verify_command("web"));
     sh.fails(
         &format!("coffer cert revoke --reason key-compromise ffff {web:.12}"),
         "ffff not found",
     );
-    sh.fails(&check("web"), "certificate revoked");
-    sh.ok(&check("shop"));
+    sh.fails(&verify_command("web"), "certificate revoked");
+    sh.ok(&verify_command("shop"));
     let status = "coffer cert inspect -f '{{.Status}} {{.RevocationReason}}'";
-    assert_eq!(other.ok(&format!("{status} {web}")), "revoked key-compromise");
+    assert_eq!(leader_sh.ok(&format!("{status} {web}")), "revoked key-compromise");
     assert_eq!(sh.ok("coffer cert ls -q"), shop);
     sh.prints("coffer cert ls --all", &web);
 }
@@ -77,8 +77,8 @@ fn issued_files_are_private_and_never_overwritten_silently() {
     for (kind, name) in [("p256", "P-256"), ("p384", "P-384"), ("ed25519", "ED25519")] {
         sh.ok(&format!("touch tls/.key.pem.new; coffer cert issue -f -o tls --key {kind} web"));
         sh.prints("openssl x509 -in tls/cert.pem -noout -text", name);
-        let public = sh.ok("openssl pkey -in tls/key.pem -pubout");
-        assert_eq!(sh.ok("openssl x509 -in tls/cert.pem -noout -pubkey"), public);
+        let public_key = sh.ok("openssl pkey -in tls/key.pem -pubout");
+        assert_eq!(sh.ok("openssl x509 -in tls/cert.pem -noout -pubkey"), public_key);
         assert_eq!(sh.read("tls/both.pem"), sh.read("tls/key.pem") + &sh.read("tls/cert.pem"));
     }
 }

@@ -38,12 +38,12 @@ pub(super) fn serial_of(key: &str, chain: &str) -> String {
 
 /// Returns the serial of each pair that `show` printed.
 pub(super) fn serials_in(log: &str) -> Vec<String> {
-    let serial = |(_, pair): (&str, &str)| {
+    let to_serial = |(_, pair): (&str, &str)| {
         let pair = pair.replace('|', "\n");
         let (key, chain) = pair.split_at(pair.find("-----BEGIN CERTIFICATE").expect(log));
         serial_of(key, chain)
     };
-    log.lines().filter_map(|line| line.split_once("read ")).map(serial).collect()
+    log.lines().filter_map(|line| line.split_once("read ")).map(to_serial).collect()
 }
 
 fn reads(node: &Node, service: &str) -> Vec<String> {
@@ -53,7 +53,7 @@ fn reads(node: &Node, service: &str) -> Vec<String> {
 #[track_caller]
 fn wait_for_reads(node: &Node, service: &str, count: usize) -> Vec<String> {
     wait_for(&format!("{count} reads by {service}"), || {
-        Some(reads(node, service)).filter(|all| all.len() == count)
+        Some(reads(node, service)).filter(|serials| serials.len() == count)
     })
 }
 
@@ -67,13 +67,13 @@ pub(super) fn wait_for_status(
     let request = v1::TaskCertsRequest { service: service.to_owned() }.encode_to_vec();
     wait_for(&format!("the certificate status of {service}"), || {
         let response = Wire::of(node).call("/coffer.v1.Certs/Tasks", request.clone()).ok()?;
-        let all = v1::TaskCertsResponse::decode(&response[..]).unwrap().certs;
-        (!all.is_empty() && all.iter().all(&condition)).then_some(all)
+        let certs = v1::TaskCertsResponse::decode(&response[..]).unwrap().certs;
+        (!certs.is_empty() && certs.iter().all(&condition)).then_some(certs)
     })
 }
 
-pub(super) fn is_settled(one: &v1::TaskCert) -> bool {
-    one.is_current && one.is_loaded && one.error.is_empty()
+pub(super) fn is_settled(cert: &v1::TaskCert) -> bool {
+    cert.is_current && cert.is_loaded && cert.error.is_empty()
 }
 
 pub(super) fn renew(node: &Node, service: &str) {
@@ -83,9 +83,9 @@ pub(super) fn renew(node: &Node, service: &str) {
 /// Creates a service. The last of `flags` is either `--` or an image.
 #[track_caller]
 fn create(node: &Node, name: &str, cert: &str, flags: &[&str], setup: &str) {
-    let create = ["service", "create", "-d", "--name", name, "--cert", cert];
+    let create_args = ["service", "create", "-d", "--name", name, "--cert", cert];
     let command = ["sh", "-c", &program(setup), &marker(node, name)];
-    node.coffer(&[&create, flags, &command].concat()).assert_ok();
+    node.coffer(&[&create_args, flags, &command].concat()).assert_ok();
 }
 
 fn marker(node: &Node, service: &str) -> String {
@@ -144,28 +144,28 @@ fn keys_are_shared_per_service_and_private_per_task() {
     let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     let id = cluster::add_worker(&worker, &manager);
-    let distinct = |name, count| BTreeSet::from_iter(wait_for_reads(&manager, name, count)).len();
-    for (per, keys) in [("service", 1), ("task", 2)] {
+    let count_distinct = |name, count| BTreeSet::from_iter(wait_for_reads(&manager, name, count)).len();
+    for (scope, keys) in [("service", 1), ("task", 2)] {
         create(
             &manager,
-            per,
-            &format!("web,per={per},signal=HUP"),
+            scope,
+            &format!("web,per={scope},signal=HUP"),
             &["--mode", "global", "--"],
             ON_HUP,
         );
-        assert_eq!(distinct(per, 2), keys);
-        renew(&manager, per);
-        assert_eq!(distinct(per, 4), 2 * keys);
+        assert_eq!(count_distinct(scope, 2), keys);
+        renew(&manager, scope);
+        assert_eq!(count_distinct(scope, 4), 2 * keys);
     }
     // Both tasks ask again after a revocation, but only the holder gets new files and a signal.
     let revoked = wait_for_status(&manager, "task", is_settled).remove(0).serial;
     manager.coffer(&["cert", "revoke", &revoked]).assert_ok();
-    wait_for_status(&manager, "task", |one| is_settled(one) && one.serial != revoked);
-    assert_eq!(distinct("task", 5), 5);
+    wait_for_status(&manager, "task", |cert| is_settled(cert) && cert.serial != revoked);
+    assert_eq!(count_distinct("task", 5), 5);
     for (change, count) in [("promote", 7), ("demote", 9)] {
         manager.coffer(&["node", change, &id]).assert_ok();
         renew(&manager, "task");
-        assert_eq!(distinct("task", count), count);
+        assert_eq!(count_distinct("task", count), count);
     }
 }
 
@@ -194,8 +194,8 @@ fn worker_gets_its_address_only_over_a_direct_connection() {
     first.coffer(&["cert", "profile", "create", "hosts", "--ip", "node"]).assert_ok();
     let cert = "source=hosts,target=web,per=task,ip=node";
     create(first, "web", cert, &["--constraint", "node.role==worker", "--"], ":");
-    let held = wait_for_status(first, "web", is_settled).remove(0);
-    assert!(first.coffer(&["cert", "inspect", &held.serial]).assert_ok().contains("127.0.0.1"));
+    let issued = wait_for_status(first, "web", is_settled).remove(0);
+    assert!(first.coffer(&["cert", "inspect", &issued.serial]).assert_ok().contains("127.0.0.1"));
 
     let follower = &nodes[1 - cluster::leader(&[first, second])];
     let key = coffer_pki::workload::NewKey::generate(
@@ -204,7 +204,7 @@ fn worker_gets_its_address_only_over_a_direct_connection() {
     )
     .unwrap();
     let request = swarmkit::TaskCertificateRequest {
-        task_id: held.task_id,
+        task_id: issued.task_id,
         csr: key.csr.into(),
         ..Default::default()
     };
@@ -239,13 +239,13 @@ fn task_certificate_is_renewed_when_due() {
     let environment = faketime::environment(&node);
     let node = node.with_environment(environment);
     let _daemon = node.start_cluster();
-    for per in ["service", "task"] {
-        create(&node, per, &format!("web,per={per},ttl=1h,signal=HUP"), &["--"], ON_HUP);
-        wait_for_reads(&node, per, 1);
+    for scope in ["service", "task"] {
+        create(&node, scope, &format!("web,per={scope},ttl=1h,signal=HUP"), &["--"], ON_HUP);
+        wait_for_reads(&node, scope, 1);
     }
     faketime::step(&node, 45 * 60);
-    for per in ["service", "task"] {
-        let serials = wait_for_reads(&node, per, 2);
+    for scope in ["service", "task"] {
+        let serials = wait_for_reads(&node, scope, 2);
         assert_ne!(serials[0], serials[1]);
     }
 }
@@ -311,7 +311,7 @@ fn renewal_waits_for_the_handler_and_keeps_pinned_secrets() {
     let task = wait_for_status(&node, "web", is_settled).remove(0).task_id;
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     renew(&node, "web");
-    wait_for_status(&node, "web", |one| one.serial != first && !one.is_loaded);
+    wait_for_status(&node, "web", |cert| cert.serial != first && !cert.is_loaded);
     signal(&node, "web", Signal::USR1);
     node.logs_with("web", "pw one");
     assert_eq!(wait_for_status(&node, "web", is_settled)[0].task_id, task);
@@ -328,11 +328,11 @@ fn files_do_not_change_while_the_command_runs() {
     wait_for_reads(&node, "web", 1);
     renew(&node, "web");
     let second =
-        wait_for_status(&node, "web", |one| one.is_current && !one.is_loaded).remove(0).serial;
+        wait_for_status(&node, "web", |cert| cert.is_current && !cert.is_loaded).remove(0).serial;
     renew(&node, "web");
     holds_for("the files are unchanged", Duration::from_secs(1), || {
-        let now = wait_for_status(&node, "web", |_| true).remove(0);
-        now.serial == second && now.error.is_empty()
+        let cert = wait_for_status(&node, "web", |_| true).remove(0);
+        cert.serial == second && cert.error.is_empty()
     });
     signal(&node, "web", Signal::USR1);
     assert_ne!(wait_for_status(&node, "web", is_settled)[0].serial, second);
@@ -343,33 +343,33 @@ fn files_do_not_change_while_the_command_runs() {
 fn key_and_failed_command_survive_a_killed_daemon() {
     needs::root();
     let [manager, worker] = cluster::nodes();
-    let first = manager.start_cluster();
-    let supervised = Daemon::start(&worker, worker.supervisor());
+    let manager_daemon = manager.start_cluster();
+    let supervisor = Daemon::start(&worker, worker.supervisor());
     cluster::add_worker(&worker, &manager);
     // On SIGUSR2, the task proves that it has read its files by starting a process.
-    let done = marker(&manager, "done");
+    let done_marker = marker(&manager, "done");
     let setup = format!(r#"{GATE}; trap 'show; sh -c "sleep 9999; :" $DONE &' USR2"#);
-    let flags = ["--constraint", "node.role==worker", "-e", &format!("DONE={done}"), "--"];
+    let flags = ["--constraint", "node.role==worker", "-e", &format!("DONE={done_marker}"), "--"];
     create(&manager, "web", GATED, &flags, &setup);
     wait_for_reads(&manager, "web", 1);
     renew(&manager, "web");
     wait_for_error(&manager, "the reload command exited with code 1");
-    let before = wait_for_status(&manager, "web", |one| !one.is_loaded).remove(0);
+    let before = wait_for_status(&manager, "web", |cert| !cert.is_loaded).remove(0);
 
-    first.kill();
-    let killed = supervisor::daemon(&worker);
-    killed.signal(Signal::KILL).unwrap();
+    manager_daemon.kill();
+    let old_daemon = supervisor::daemon(&worker);
+    old_daemon.signal(Signal::KILL).unwrap();
     wait_until("a new daemon runs", || {
-        supervisor::daemon(&worker) != killed && cluster::status(&worker).is_some()
+        supervisor::daemon(&worker) != old_daemon && cluster::status(&worker).is_some()
     });
     signal(&manager, "web", Signal::USR2);
-    wait_for("a read without a manager", || processes::first_with_argument(&done));
+    wait_for("a read without a manager", || processes::first_with_argument(&done_marker));
     signal(&manager, "web", Signal::USR1);
-    let _second = manager.start();
+    let _manager_daemon = manager.start();
     assert_eq!(wait_for_status(&manager, "web", is_settled)[0].task_id, before.task_id);
     let expected = [before.serial.clone(), before.serial];
     wait_until("the command has run", || reads(&manager, "web").ends_with(&expected));
-    supervised.stop();
+    supervisor.stop();
 }
 
 #[test]

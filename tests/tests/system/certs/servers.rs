@@ -117,12 +117,12 @@ impl Server {
         let lib = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
         let libraries = format!("/{lib}:{MOUNT_POINT}/{lib}:{MOUNT_POINT}/usr/{lib}");
         // PostgreSQL needs a user that is listed in /etc/passwd.
-        let create = format!(
+        let create_command = format!(
             "service create -d --name web --user 65534 -e ROOT={MOUNT_POINT} -e LD_LIBRARY_PATH={libraries}"
         );
         let cert = format!("web,{}", self.reload);
         let rest = ["--cert", &cert, "--", "sh", "-ec", self.script, "sh", address];
-        node.coffer(&create.split(' ').chain(rest).collect::<Vec<_>>()).assert_ok();
+        node.coffer(&create_command.split(' ').chain(rest).collect::<Vec<_>>()).assert_ok();
     }
 
     /// Makes one request after a full handshake, and returns the server's serial number.
@@ -138,9 +138,9 @@ impl Server {
         let mut response = Vec::new();
         stream.write_all(self.request)?;
         // Not every server closes TLS cleanly, so only the response counts.
-        let end = stream.read_to_end(&mut response);
+        let read_result = stream.read_to_end(&mut response);
         if !response.starts_with(self.response) {
-            return Err(io::Error::other(format!("{end:?} after '{}'", response.escape_ascii())));
+            return Err(io::Error::other(format!("{read_result:?} after '{}'", response.escape_ascii())));
         }
         let leaf = Summary::of_der(&stream.conn.peer_certificates().unwrap()[0]).unwrap();
         Ok(leaf.serial.unwrap().to_string())
@@ -232,8 +232,8 @@ fn serves_throughout(server: &Server) {
 fn renew_and_rotate(node: &Node, clients: &[Load; 2], mut serial: String) -> String {
     let next_served = |previous: &str| {
         let next = wait_for("a new certificate", || {
-            let listed = node.coffer(&["cert", "ps", "-q", "web"]).assert_ok();
-            listed.lines().find(|one| *one != previous).map(str::to_owned)
+            let serials = node.coffer(&["cert", "ps", "-q", "web"]).assert_ok();
+            serials.lines().find(|line| *line != previous).map(str::to_owned)
         });
         wait_until("both clients see it", || clients.iter().all(|client| client.has_seen(&next)));
         next

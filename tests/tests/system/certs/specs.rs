@@ -10,8 +10,8 @@ fn coffer(node: &Node, line: &str) -> Run {
 }
 
 fn create(node: &Node, cert: &str) {
-    let create = ["service", "create", "-d", "--name", "web", "--cert", cert];
-    node.coffer(&[&create[..], &["--", "sh", "-c", LIST]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "web", "--cert", cert];
+    node.coffer(&[&create_args[..], &["--", "sh", "-c", LIST]].concat()).assert_ok();
 }
 
 #[test]
@@ -63,8 +63,8 @@ services:
         || node.coffer_reading(&["stack", "deploy", "-d", "-c", "-", "shop"], file.as_bytes());
     deploy().assert_ok();
     node.logs_with("shop_web", "key.pem");
-    let listed = coffer(&node, "cert ls").assert_ok();
-    assert!(listed.contains("api.shop_web.coffer.internal"), "{listed}");
+    let listing = coffer(&node, "cert ls").assert_ok();
+    assert!(listing.contains("api.shop_web.coffer.internal"), "{listing}");
     deploy().assert_ok();
     coffer(&node, "cert renew shop_web").assert_ok();
     node.logs_with("shop_web", "reloaded");
@@ -83,8 +83,8 @@ fn docker_client_updates_keep_certificates() {
         docker.env("DOCKER_CONFIG", node.scratch().path("client"));
         docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
         Run::of(docker.args(line.split(' ')), b"").assert_ok();
-        let shown = coffer(&node, "service inspect --pretty web").assert_ok();
-        assert!(shown.contains("Certificate   tls,per=task,signal=SIGHUP\n"), "{line}: {shown}");
+        let output = coffer(&node, "service inspect --pretty web").assert_ok();
+        assert!(output.contains("Certificate   tls,per=task,signal=SIGHUP\n"), "{line}: {output}");
     }
     daemon.stop();
 }

@@ -22,18 +22,18 @@ fn teams_get_only_their_own_names_and_share() {
     refused(issue(&shop, "www.example.com"), "does not allow the name www.example.com");
     refused(issue(&shop, "--profile bank-tls"), "may not use cert/bank-tls");
     refused(shop.coffer("cert profile create shop-tls --dns bank.test"), "admin role over '*'");
-    let own = issue(&shop, "shop-web").word();
+    let shop_serial = issue(&shop, "shop-web").word();
     refused(issue(&shop, "shop-api"), "user shop has reached the limit of 1");
-    let theirs = issue(&bank, "bank-web").word();
-    assert_eq!(shop.coffer("cert ls -q").word(), own);
+    let bank_serial = issue(&bank, "bank-web").word();
+    assert_eq!(shop.coffer("cert ls -q").word(), shop_serial);
     assert_eq!(shop.coffer("cert profile ls -q").word(), "default");
-    refused(shop.coffer(&format!("cert revoke {theirs}")), "not found");
+    refused(shop.coffer(&format!("cert revoke {bank_serial}")), "not found");
 
-    bank.coffer(&format!("cert revoke {theirs}")).assert_ok();
+    bank.coffer(&format!("cert revoke {bank_serial}")).assert_ok();
     bank.coffer("service create -d --name bank-api --cert tls -- sleep 1000").assert_ok();
     let expected = [
-        format!("shop: issued certificate {own} to user shop"),
-        format!("bank: revoked certificate {theirs}"),
+        format!("shop: issued certificate {shop_serial} to user shop"),
+        format!("bank: revoked certificate {bank_serial}"),
         "team bank-*: issued certificate".to_owned(),
     ];
     wait_until("the audit log has every certificate", || {
@@ -51,9 +51,9 @@ fn refused_renewal_blocks_neither_new_tasks_nor_roots() {
     let run = |line: &str| node.coffer(&words(line)).succeeded();
     let root = || node.coffer(&["cert", "roots"]).stdout.lines().nth(1).unwrap().to_owned();
     run("cert profile update default --per-hour 1");
-    let create = words("service create -d --name web --cert web -- sh -c");
+    let create_args = words("service create -d --name web --cert web -- sh -c");
     let script = "while sed -n 2p /run/secrets/web/ca.pem; do sleep 0.5; done";
-    node.coffer(&[&create[..], &[script]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     node.logs_with("web", &root());
     run("cert renew -d web");
     run("service scale web=2");

@@ -23,20 +23,20 @@ fn renewal_notifies_only_containers_that_opt_in() {
         ("restarted", "coffer.on-rotation=restart"),
         ("signaled", "coffer.on-rotation=HUP"),
     ] {
-        let run = ["run", "-d", "--network=none", "--name", name, "--label", label, mount];
-        docker(&engine, &[&run[..], &["box:1", "sh", "-c", &script]].concat()).assert_ok();
+        let run_args = ["run", "-d", "--network=none", "--name", name, "--label", label, mount];
+        docker(&engine, &[&run_args[..], &["box:1", "sh", "-c", &script]].concat()).assert_ok();
         wait_until("the container has started", || reads(name).len() == 1);
     }
-    let current = "plain current certificate nothing\nrestarted current certificate restart\nsignaled current certificate signal\n";
-    wait_for_consumers(&node, current);
+    let expected = "plain current certificate nothing\nrestarted current certificate restart\nsignaled current certificate signal\n";
+    wait_for_consumers(&node, expected);
     renew(&node, "shop");
-    let renewed = wait_for_status(&node, "shop", |one| one.is_current).remove(0).serial;
+    let renewed = wait_for_status(&node, "shop", |cert| cert.is_current).remove(0).serial;
     for name in ["restarted", "signaled"] {
         wait_until(name, || reads(name)[1..] == [renewed.as_str()]);
     }
-    wait_for_consumers(&node, current);
+    wait_for_consumers(&node, expected);
     assert_eq!(reads("plain").len(), 1);
-    wait_for_status(&node, "shop", |one| !one.is_loaded);
+    wait_for_status(&node, "shop", |cert| !cert.is_loaded);
     docker(&engine, &["rm", "-f", "plain"]).assert_ok();
     wait_for_status(&node, "shop", is_settled);
     remove(&engine, &["restarted", "signaled"]);
@@ -54,13 +54,13 @@ fn unit_gets_one_set_despite_a_renewal_between_loads() {
     node.coffer(&["cluster", "init"]).assert_ok();
     node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).succeeded();
     let load = |id| read_credential(request_credential(&node, "shop.service", id));
-    let renewed = || {
+    let renew_serial = || {
         renew(&node, "shop");
-        wait_for_status(&node, "shop", |one| one.is_current).remove(0).serial
+        wait_for_status(&node, "shop", |cert| cert.is_current).remove(0).serial
     };
     let first = wait_for_status(&node, "shop", is_settled).remove(0).serial;
     let chain = load("web.cert.pem").unwrap();
-    let second = renewed();
+    let second = renew_serial();
     assert_eq!(serial_of(&load("web.key.pem").unwrap(), &chain), first);
     wait_for_consumers(&node, "shop.service outdated certificate nothing\n");
 
@@ -70,7 +70,7 @@ fn unit_gets_one_set_despite_a_renewal_between_loads() {
 
     // After two renewals the matching key is gone, so the unit must fail.
     load("web.cert.pem").unwrap();
-    assert_ne!(renewed(), renewed());
+    assert_ne!(renew_serial(), renew_serial());
     assert_eq!(load("web.key.pem"), None);
     daemon.stop();
 }

@@ -18,26 +18,26 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
     let _managers = form(&nodes[..2]);
     let worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
-    let leads = leader(&[&nodes[0], &nodes[1]]);
-    let leader = &nodes[leads];
-    let follower = &nodes[1 - leads];
+    let leader_index = leader(&[&nodes[0], &nodes[1]]);
+    let leader = &nodes[leader_index];
+    let follower = &nodes[1 - leader_index];
     ["db", "other"].iter().for_each(|name| drop(leader.secret(name, b"value")));
-    let create =
+    let create_command =
         "service create -q -d --name web --secret db --constraint node.role==worker -- sh -c";
     let script = "cat /run/secrets/db; echo; sleep 1000";
-    leader.coffer(&create.split(' ').chain([script]).collect::<Vec<_>>()).assert_ok();
+    leader.coffer(&create_command.split(' ').chain([script]).collect::<Vec<_>>()).assert_ok();
     leader.logs_with("web", "value");
     ["secret read db", "secret read other", "service rm web"]
         .iter()
         .for_each(|line| drop(coffer(leader, line).assert_ok()));
     wait_until("the secret is removed", || coffer(leader, "secret rm db").code == Some(0));
-    let reads =
+    let query =
         "audit reads DB --records --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
-    for asked in [leader, follower] {
+    for node in [leader, follower] {
         wait_until("each read is listed once", || {
-            let printed = coffer(asked, reads).stdout;
-            printed.split_once('\n').is_some_and(|(given, rest)| {
-                given.contains("CreateService")
+            let output = coffer(node, query).stdout;
+            output.split_once('\n').is_some_and(|(first_line, rest)| {
+                first_line.contains("CreateService")
                     && rest == "open,web,db\n/coffer.v1.Secrets/Read,,db\n"
             })
         });
@@ -48,7 +48,7 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
     );
     assert_eq!(coffer(&nodes[2], "audit opens --format {{.Call}},{{.ObjectName}}").word(), "open,");
     worker.kill();
-    let run = coffer(follower, reads);
+    let run = coffer(follower, query);
     assert!(
         run.code == Some(1) && run.stderr.contains("are missing") && run.stdout.contains("Read"),
         "{run:?}"
@@ -68,10 +68,10 @@ fn audit_paging_and_following_show_each_change_once() {
     nodes.iter().for_each(|node| drop(coffer(node, "secret ls").assert_ok()));
     let cursor = nodes[0].scratch().path("cursor");
     let output = nodes[0].scratch().path("followed");
-    let creates = "audit --call Secrets/Create --format {{.ObjectName}}";
-    assert_eq!(coffer(&nodes[0], &format!("{creates} -n 2")).assert_ok(), "s3\ns4\n");
-    let from_cursor = format!("{creates} --since 1h --cursor-file {}", cursor.display());
-    let pages = [0, 1].map(|at| coffer(&nodes[at], &format!("{from_cursor} -n 2")).assert_ok());
+    let query = "audit --call Secrets/Create --format {{.ObjectName}}";
+    assert_eq!(coffer(&nodes[0], &format!("{query} -n 2")).assert_ok(), "s3\ns4\n");
+    let from_cursor = format!("{query} --since 1h --cursor-file {}", cursor.display());
+    let pages = [0, 1].map(|index| coffer(&nodes[index], &format!("{from_cursor} -n 2")).assert_ok());
     assert_eq!(pages, ["s0\ns1\n", "s2\ns3\n"]);
     let follow = format!("{from_cursor} -f -n 4");
     let mut follower = nodes[0].coffer_command(&follow.split(' ').collect::<Vec<_>>());

@@ -24,15 +24,15 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     let [first, second, third] = nodes::<3>();
     let authority = Authority::start();
     let _daemons = [first.start(), second.start(), third.start()];
-    let own = fs::read_to_string(authority.root()).expect("the root certificate exists");
-    let good = authority.spec("sign");
-    let spec = format!("{good},cacert={}", authority.root().display());
-    let made = first.coffer(&["cluster", "init", "--external-ca", &spec]);
-    assert_eq!(made.code, Some(0), "{made:?}");
-    assert_eq!(root(&first), own);
+    let external_root = fs::read_to_string(authority.root()).expect("the root certificate exists");
+    let signing_spec = authority.spec("sign");
+    let spec = format!("{signing_spec},cacert={}", authority.root().display());
+    let init = first.coffer(&["cluster", "init", "--external-ca", &spec]);
+    assert_eq!(init.code, Some(0), "{init:?}");
+    assert_eq!(root(&first), external_root);
     assert!(
-        made.stdout.contains(&token(&first, "worker")),
-        "init should print tokens for the new root: {made:?}"
+        init.stdout.contains(&token(&first, "worker")),
+        "init should print tokens for the new root: {init:?}"
     );
 
     // Every kind of invalid response is rejected with its own error.
@@ -52,8 +52,8 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
         );
     }
     // An unresponsive CA times out, and the next one is used.
-    sign_by(&first, &[authority.spec("slow"), good.clone()]).word();
-    sign_by(&first, &[good]).word();
+    sign_by(&first, &[authority.spec("slow"), signing_spec.clone()]).word();
+    sign_by(&first, &[signing_spec]).word();
 
     let before = authority.signed();
     join(&second, &first, &token(&first, "worker")).word();
@@ -61,28 +61,28 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
         authority.signed() > before,
         "the external CA should sign the joining node's certificate"
     );
-    let joined = id(&second);
+    let joined_id = id(&second);
     second.coffer(&["cluster", "leave"]).assert_ok();
-    first.coffer(&["node", "rm", "--force", &joined]).assert_ok();
-    let list = first.coffer(&["cluster", "ca", "crl"]);
-    assert!(list.stderr.contains("the root key is held by an external CA"), "{list:?}");
+    first.coffer(&["node", "rm", "--force", &joined_id]).assert_ok();
+    let crl = first.coffer(&["cluster", "ca", "crl"]);
+    assert!(crl.stderr.contains("the root key is held by an external CA"), "{crl:?}");
 
     // The backup has no root CA key either, so the restoring node contacts the CA before it has a
     // certificate.
     let file = |name| third.scratch().path(name).to_str().expect("test paths are UTF-8").to_owned();
-    let words = file("passphrase");
+    let passphrase_file = file("passphrase");
     let backup = file("backup");
-    fs::write(&words, "correct horse battery staple").expect("the file is writable");
-    first.coffer(&["backup", "save", "--passphrase-file", &words, &backup]).assert_ok();
-    let restored = third.coffer(&["backup", "restore", "--passphrase-file", &words, &backup]);
+    fs::write(&passphrase_file, "correct horse battery staple").expect("the file is writable");
+    first.coffer(&["backup", "save", "--passphrase-file", &passphrase_file, &backup]).assert_ok();
+    let restored = third.coffer(&["backup", "restore", "--passphrase-file", &passphrase_file, &backup]);
     assert_eq!(restored.code, Some(0), "{restored:?}");
-    assert_eq!(root(&third), own);
+    assert_eq!(root(&third), external_root);
 
-    let left = first.coffer(&["cluster", "ca", "--rotate"]);
-    assert_eq!(left.code, Some(0), "{left:?}");
-    let is_vouched = !left.stdout.contains("cannot be cross-signed");
-    assert!(is_vouched, "the external CA should cross-sign the new root: {left:?}");
-    assert_ne!(root(&first), own);
+    let rotation = first.coffer(&["cluster", "ca", "--rotate"]);
+    assert_eq!(rotation.code, Some(0), "{rotation:?}");
+    let is_cross_signed = !rotation.stdout.contains("cannot be cross-signed");
+    assert!(is_cross_signed, "the external CA should cross-sign the new root: {rotation:?}");
+    assert_ne!(root(&first), external_root);
     // The managers hold the new root's key.
     assert!(first.coffer(&["cluster", "ca", "crl"]).assert_ok().contains("X509 CRL"));
 }

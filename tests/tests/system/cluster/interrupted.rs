@@ -17,8 +17,8 @@ fn interrupt(node: &Node, args: &[&str]) -> Process {
     let marker = format!("stubborn-{}", node.scratch().name());
     let script =
         format!("trap 'echo stopping' TERM; echo up; while :; do sleep 0.05; done # {marker}");
-    let create = ["service", "create", "--name", "web", "--stop-grace-period", "1m"];
-    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    let create_args = ["service", "create", "--name", "web", "--stop-grace-period", "1m"];
+    node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", "up");
     let task = wait_for("the task runs", || first_with_argument(&marker));
     let mut client = node.coffer_command(args).stdout(Stdio::null()).spawn().unwrap();
@@ -77,7 +77,7 @@ fn an_interrupted_docker_request_finishes() {
     holds_for("the request waits", Duration::from_secs(3), has_no_majority);
     daemons[1].signal(Signal::CONT);
     wait_until("the service is removed", || {
-        let listed = node.coffer(&["service", "ls", "-q"]);
-        listed.code == Some(0) && listed.stdout.is_empty()
+        let run = node.coffer(&["service", "ls", "-q"]);
+        run.code == Some(0) && run.stdout.is_empty()
     });
 }

@@ -27,8 +27,8 @@ fn three_nodes_become_voting_managers() {
     let text = "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.";
     let root = nodes[0].coffer(&["cluster", "ca"]).assert_ok();
     let token = token(&nodes[0], "manager");
-    let known = JoinToken::parse(&token).expect("the token is valid").root;
-    assert!(RootDigest::of(&root) == known, "the root CA should match the token's digest: {root}");
+    let digest = JoinToken::parse(&token).expect("the token is valid").root;
+    assert!(RootDigest::of(&root) == digest, "the root CA should match the token's digest: {root}");
     assert_eq!(nodes[2].coffer(&["cluster", "ca"]).assert_ok(), root);
     join(&nodes[1], &nodes[0], &token).refused_by_daemon(text);
     nodes[1].coffer(&["cluster", "init"]).refused_by_daemon(text);
@@ -44,28 +44,28 @@ fn join_with_wrong_token_is_rejected() {
     let nodes = nodes::<3>();
     let [first, other, new] = &nodes;
     let _daemons = [first.start_cluster(), other.start_cluster(), new.start()];
-    let refused = |token: &str, text: &str| {
+    let assert_refused = |token: &str, text: &str| {
         let run = join(new, first, token);
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{run:?}");
         assert!(run.stderr.contains(text), "expected {text:?}: {run:?}");
         assert!(new.coffer(&["node", "ls"]).stderr.contains("not a swarm manager"));
         assert!(!new.state_dir().join("cluster").exists());
     };
-    let good = token(first, "manager");
-    refused("SWMTKN-1-nonsense", "join token");
-    refused(&token(other, "manager"), "remote CA does not match fingerprint");
+    let valid_token = token(first, "manager");
+    assert_refused("SWMTKN-1-nonsense", "join token");
+    assert_refused(&token(other, "manager"), "remote CA does not match fingerprint");
     assert_eq!(
         first.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(),
         1,
         "no node record should be created"
     );
     // Change the last character, so that the root digest matches but the secret does not.
-    let end = if good.ends_with('0') { "1" } else { "0" };
-    refused(&format!("{}{end}", &good[..good.len() - 1]), NO_TOKEN);
+    let last_char = if valid_token.ends_with('0') { "1" } else { "0" };
+    assert_refused(&format!("{}{last_char}", &valid_token[..valid_token.len() - 1]), NO_TOKEN);
     first.coffer(&["cluster", "join-token", "--rotate", "manager"]).assert_ok();
-    refused(&good, NO_TOKEN);
+    assert_refused(&valid_token, NO_TOKEN);
     let offline_node = Node::for_test().with_address();
-    let run = join(new, &offline_node, &good);
+    let run = join(new, &offline_node, &valid_token);
     assert!(run.stderr.contains("cannot reach a manager at"), "{run:?}");
     let output = join(new, first, &token(first, "manager")).word();
     assert_eq!(output, "This node joined a cluster as a manager.");
@@ -90,11 +90,11 @@ fn join_with_skewed_clock_reports_the_offset() {
     ] {
         faketime::step(&second, offset);
         // The reported offset is approximate, because the clocks keep running.
-        let hours = format!("clock is {}", offset.unsigned_abs() / 100);
-        let near = format!("clock is {}", offset.unsigned_abs() / 100 - 1);
+        let exact = format!("clock is {}", offset.unsigned_abs() / 100);
+        let off_by_one = format!("clock is {}", offset.unsigned_abs() / 100 - 1);
         wait_until("the error reports the offset", || {
             let run = join(&second, &first, &token);
-            let shows_offset = run.stderr.contains(&hours) || run.stderr.contains(&near);
+            let shows_offset = run.stderr.contains(&exact) || run.stderr.contains(&off_by_one);
             run.code == Some(1) && shows_offset && run.stderr.contains(text)
         });
         assert_eq!(first.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(), 1, "{offset}");
@@ -109,29 +109,29 @@ fn managers_join_with_limited_tokens() {
     let nodes = nodes::<3>();
     let [first, second, third] = &nodes;
     let _daemons = [first.start_cluster(), second.start(), third.start()];
-    let create = |node: &Node, more: &[&str]| {
+    let create = |node: &Node, extra_args: &[&str]| {
         let args = ["cluster", "join-token", "create", "-q"];
-        node.coffer(&[&args[..], more].concat()).word()
+        node.coffer(&[&args[..], extra_args].concat()).word()
     };
-    let once = create(first, &["--role", "manager", "--uses", "1"]);
-    assert_eq!(join(second, first, &once).word(), "This node joined a cluster as a manager.");
-    assert!(join(third, first, &once).stderr.contains(NO_TOKEN));
+    let single_use = create(first, &["--role", "manager", "--uses", "1"]);
+    assert_eq!(join(second, first, &single_use).word(), "This node joined a cluster as a manager.");
+    assert!(join(third, first, &single_use).stderr.contains(NO_TOKEN));
     create(second, &["--role", "worker", "--uses", "1"]);
-    let hour = create(second, &["--role", "manager", "--ttl", "1h"]);
-    assert_eq!(join(third, second, &hour).word(), "This node joined a cluster as a manager.");
+    let hour_token = create(second, &["--role", "manager", "--ttl", "1h"]);
+    assert_eq!(join(third, second, &hour_token).word(), "This node joined a cluster as a manager.");
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
         let format = "{{.Role}} {{.Status}} {{.Uses}}";
-        let listed = node.coffer(&["cluster", "join-token", "ls", "--format", format]).assert_ok();
+        let listing = node.coffer(&["cluster", "join-token", "ls", "--format", format]).assert_ok();
         let expected = "manager good 1\nworker good 0/1\nmanager used up 1/1\n";
-        assert_eq!(listed, expected, "tokens should be listed newest first");
+        assert_eq!(listing, expected, "tokens should be listed newest first");
     }
     let id = coffer_tests::cluster::id(third);
     wait_until("the manager is demoted", || first.coffer(&["node", "demote", &id]).code == Some(0));
-    let left =
+    let statuses =
         second.coffer(&["cluster", "join-token", "ls", "--format", "{{.Status}}"]).assert_ok();
     assert_eq!(
-        left, "revoked\ngood\nrevoked\n",
+        statuses, "revoked\ngood\nrevoked\n",
         "tokens that the demoted manager may have seen should be revoked"
     );
 }
@@ -155,8 +155,8 @@ fn nodes_can_join_through_any_manager() {
 fn join_retries_when_the_first_connection_hangs() {
     let [manager, node] = nodes::<2>();
     let _daemons = [manager.start_cluster(), node.start()];
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let targets = [silent.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
+    let silent_listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let targets = [silent_listener.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
     let proxy_addr = proxy(move |number| targets[number.min(1)].clone()).unwrap();
     node.coffer(&["cluster", "join", "--token", &token(&manager, "worker"), &proxy_addr])
         .assert_ok();

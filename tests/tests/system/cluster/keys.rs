@@ -13,11 +13,11 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
-    let mut before = 1;
-    for by in &nodes {
-        let output = by.coffer(&["cluster", "rotate-keys"]).assert_ok();
+    let mut epoch = 1;
+    for manager in &nodes {
+        let output = manager.coffer(&["cluster", "rotate-keys"]).assert_ok();
         assert!(output.trim_end().ends_with("destroy the old keys."), "{output}");
-        before = wait_for_newer_key(&nodes.each_ref(), before);
+        epoch = wait_for_newer_key(&nodes.each_ref(), epoch);
         for node in &nodes {
             assert_eq!(shown(node), "c2hvd24=\n");
         }
@@ -51,15 +51,15 @@ fn manager_offline_during_rotation_fetches_the_key() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
-    let away = (leader(&nodes.each_ref()) + 1) % 3;
-    daemons[away].take().unwrap().kill();
-    let here = [(away + 1) % 3, (away + 2) % 3];
-    nodes[here[0]].coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
-    let newer = wait_for_newer_key(&here.map(|one| &nodes[one]), 1);
-    daemons[away] = Some(nodes[away].start());
-    assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), newer);
-    assert_eq!(shown(&nodes[away]), "c2hvd24=\n");
-    nodes[away].secret("after", b"value");
+    let offline = (leader(&nodes.each_ref()) + 1) % 3;
+    daemons[offline].take().unwrap().kill();
+    let online = [(offline + 1) % 3, (offline + 2) % 3];
+    nodes[online[0]].coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
+    let new_epoch = wait_for_newer_key(&online.map(|index| &nodes[index]), 1);
+    daemons[offline] = Some(nodes[offline].start());
+    assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), new_epoch);
+    assert_eq!(shown(&nodes[offline]), "c2hvd24=\n");
+    nodes[offline].secret("after", b"value");
 }
 
 /// Kills the leader repeatedly during key rotations. Every manager must still be able to open every
@@ -71,17 +71,17 @@ fn key_rotation_converges_despite_killed_leaders() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
-    let mut before = 1;
+    let mut epoch = 1;
     for round in 0..4 {
-        let old = leader(&nodes.each_ref());
-        nodes[old].coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
-        daemons[old].take().unwrap().kill();
+        let old_leader = leader(&nodes.each_ref());
+        nodes[old_leader].coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
+        daemons[old_leader].take().unwrap().kill();
         let name = format!("c{round}");
-        nodes[(old + 1) % 3]
+        nodes[(old_leader + 1) % 3]
             .coffer_reading(&["config", "create", &name, "-"], b"shown")
             .assert_ok();
-        daemons[old] = Some(nodes[old].start());
-        before = wait_for_newer_key(&nodes.each_ref(), before);
+        daemons[old_leader] = Some(nodes[old_leader].start());
+        epoch = wait_for_newer_key(&nodes.each_ref(), epoch);
         for node in &nodes {
             let args = ["config", "inspect", "--format", "{{.Spec.Data}}", &name];
             assert_eq!(

@@ -44,17 +44,17 @@ fn killed_leader_is_replaced_and_catches_up_on_restart() {
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].secret("before", b"value");
     for round in 0..3 {
-        let old = leader(&nodes.each_ref());
-        daemons[old].take().unwrap().kill();
+        let old_leader = leader(&nodes.each_ref());
+        daemons[old_leader].take().unwrap().kill();
         let start = Instant::now();
-        nodes[(old + 1) % 3].secret(&format!("after-{round}"), b"value");
+        nodes[(old_leader + 1) % 3].secret(&format!("after-{round}"), b"value");
         let gap = start.elapsed();
         assert!(gap < ELECTION, "the first write took {gap:?}");
         println!("round {round}: a write succeeded {gap:?} after the leader was killed");
-        daemons[old] = Some(nodes[old].start());
-        let expected = names(&nodes[(old + 1) % 3]);
+        daemons[old_leader] = Some(nodes[old_leader].start());
+        let expected = names(&nodes[(old_leader + 1) % 3]);
         assert_eq!(
-            names(&nodes[old]),
+            names(&nodes[old_leader]),
             expected,
             "the restarted manager should see the writes it missed"
         );
@@ -72,9 +72,9 @@ fn idle_managers_keep_reporting_the_leader() {
         leader_of(&[&nodes[0]]);
     }
     wait_until("every manager reports the same leader", || {
-        let named = |node: &Node| status(node).map(|status| text(&status, "LeaderID"));
-        let first = named(&nodes[0]).filter(|leader| !leader.is_empty());
-        first.is_some() && nodes.iter().all(|node| named(node) == first)
+        let leader_id = |node: &Node| status(node).map(|status| text(&status, "LeaderID"));
+        let first = leader_id(&nodes[0]).filter(|leader| !leader.is_empty());
+        first.is_some() && nodes.iter().all(|node| leader_id(node) == first)
     });
 }
 
@@ -84,10 +84,10 @@ fn redials_to_a_dead_manager_are_rate_limited() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let leader = leader(&nodes.each_ref());
-    let gone = (leader + 1) % 3;
-    daemons[gone].take().unwrap().kill();
+    let dead = (leader + 1) % 3;
+    daemons[dead].take().unwrap().kill();
     // Take over the address, and close every incoming connection.
-    let listener = TcpListener::bind(nodes[gone].address().unwrap()).unwrap();
+    let listener = TcpListener::bind(nodes[dead].address().unwrap()).unwrap();
     listener.set_nonblocking(true).unwrap();
     nodes[leader].secret("there-is-something-to-send", b"value");
     let start = Instant::now();
@@ -101,8 +101,8 @@ fn redials_to_a_dead_manager_are_rate_limited() {
     }
     // Allow ten heartbeats a second plus log replication, from two managers in case the leader
     // changes.
-    let took = start.elapsed();
-    assert!(f64::from(calls) < 60.0 * took.as_secs_f64(), "{calls} calls in {took:?}");
+    let elapsed = start.elapsed();
+    assert!(f64::from(calls) < 60.0 * elapsed.as_secs_f64(), "{calls} calls in {elapsed:?}");
 }
 
 #[test]
@@ -111,28 +111,28 @@ fn writes_continue_while_the_leader_shuts_down() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     for round in 0..3 {
-        let old = leader(&nodes.each_ref());
+        let old_leader = leader(&nodes.each_ref());
         let term = |node| status(node).unwrap()["Term"].as_u64().unwrap();
-        let before = term(&nodes[(old + 1) % 3]);
-        let ending = daemons[old].take().unwrap();
+        let before = term(&nodes[(old_leader + 1) % 3]);
+        let daemon = daemons[old_leader].take().unwrap();
         let mut longest = Duration::ZERO;
         std::thread::scope(|scope| {
-            let ended = scope.spawn(move || ending.stop());
-            let mut write = 0;
-            while !ended.is_finished() || write < 5 {
+            let shutdown = scope.spawn(move || daemon.stop());
+            let mut writes = 0;
+            while !shutdown.is_finished() || writes < 5 {
                 let start = Instant::now();
-                nodes[(old + 1) % 3].secret(&format!("during-{round}-{write}"), b"value");
+                nodes[(old_leader + 1) % 3].secret(&format!("during-{round}-{writes}"), b"value");
                 longest = longest.max(start.elapsed());
-                write += 1;
+                writes += 1;
             }
-            ended.join().unwrap();
+            shutdown.join().unwrap();
         });
         println!("round {round}: the slowest write during the leader's shutdown took {longest:?}");
         assert!(longest < ELECTION, "{longest:?}");
-        let after = term(&nodes[(old + 1) % 3]);
+        let after = term(&nodes[(old_leader + 1) % 3]);
         // A busy machine may need an extra election.
         assert!(after <= before + 4, "too many elections: the term went from {before} to {after}");
-        daemons[old] = Some(nodes[old].start());
+        daemons[old_leader] = Some(nodes[old_leader].start());
     }
 }
 
@@ -144,12 +144,12 @@ fn frozen_leader_serves_no_stale_reads() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
     for round in 0..3 {
-        let old = leader(&nodes.each_ref());
-        signal(&daemons[old], Signal::STOP);
+        let old_leader = leader(&nodes.each_ref());
+        signal(&daemons[old_leader], Signal::STOP);
         let name = format!("while-frozen-{round}");
-        nodes[(old + 1) % 3].secret(&name, b"value");
-        signal(&daemons[old], Signal::CONT);
-        assert!(names(&nodes[old]).contains(&name), "a stale read in round {round}");
+        nodes[(old_leader + 1) % 3].secret(&name, b"value");
+        signal(&daemons[old_leader], Signal::CONT);
+        assert!(names(&nodes[old_leader]).contains(&name), "a stale read in round {round}");
     }
 }
 
@@ -158,39 +158,39 @@ fn frozen_leader_serves_no_stale_reads() {
 fn calls_without_quorum_time_out_and_are_not_replayed() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    let first = leader(&nodes.each_ref());
-    let others = [(first + 1) % 3, (first + 2) % 3];
+    let leader_index = leader(&nodes.each_ref());
+    let others = [(leader_index + 1) % 3, (leader_index + 2) % 3];
     for other in others {
         daemons[other].take().unwrap().kill();
     }
-    let timed = |args: &[&str], input: &[u8]| {
+    let run_timed = |args: &[&str], input: &[u8]| {
         let start = Instant::now();
-        let run = nodes[first].coffer_reading(args, input);
+        let run = nodes[leader_index].coffer_reading(args, input);
         assert!(start.elapsed() < BOUND, "{:?} for {args:?}", start.elapsed());
         run
     };
     // Each call waits a long time, so run them concurrently.
     std::thread::scope(|scope| {
         // This write is sent before the loss is detected, so it may reach the log.
-        let lost = scope.spawn(|| timed(&["secret", "create", "lost", "-"], b"value"));
-        let read = scope.spawn(|| timed(&["secret", "ls"], b""));
+        let lost = scope.spawn(|| run_timed(&["secret", "create", "lost", "-"], b"value"));
+        let read = scope.spawn(|| run_timed(&["secret", "ls"], b""));
         wait_until("status reports no leader", || {
-            let run = nodes[first].coffer(&["status"]);
+            let run = nodes[leader_index].coffer(&["status"]);
             run.code == Some(2) && run.stdout.contains("there is no leader")
         });
-        let aloud = scope.spawn(|| at_a_terminal(&nodes[first], "secret ls"));
-        let refused = timed(&["secret", "create", "refused", "-"], b"value");
+        let interactive = scope.spawn(|| at_a_terminal(&nodes[leader_index], "secret ls"));
+        let refused = run_timed(&["secret", "create", "refused", "-"], b"value");
         assert!(refused.stderr.contains(NO_LEADER), "{refused:?}");
         let lost = lost.join().unwrap();
         let read = read.join().unwrap();
         assert_eq!(lost.code, Some(1), "{lost:?}");
         assert!(read.stderr.contains(NO_LEADER), "{read:?}");
-        let aloud = aloud.join().unwrap();
-        assert!(aloud.contains("waiting for the managers to elect a leader"), "{aloud}");
+        let interactive = interactive.join().unwrap();
+        assert!(interactive.contains("waiting for the managers to elect a leader"), "{interactive}");
     });
     daemons[others[0]] = Some(nodes[others[0]].start());
     nodes[others[0]].secret("again", b"value");
-    let names = names(&nodes[first]);
+    let names = names(&nodes[leader_index]);
     assert!(names.contains("again\n") && !names.contains("refused"), "{names}");
 }
 
@@ -203,7 +203,7 @@ fn killing_all_managers_loses_no_data() {
         nodes[round].secret(&format!("s{round}"), b"value");
         daemons.into_iter().for_each(Daemon::kill);
         daemons = nodes.iter().map(Node::start).collect();
-        let expected: String = (0..=round).map(|one| format!("s{one}\n")).collect();
+        let expected: String = (0..=round).map(|n| format!("s{n}\n")).collect();
         assert_eq!(names(&nodes[(round + 1) % 3]), expected);
     }
 }
@@ -213,18 +213,18 @@ fn killing_all_managers_loses_no_data() {
 fn resumed_leader_does_not_report_others_as_down() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
-    let old = leader(&nodes.each_ref());
-    let id = nodes[old].coffer(&["node", "inspect", "self", "--format", "{{.ID}}"]).word();
-    let other = &nodes[(old + 1) % 3];
-    daemons[old].signal(Signal::STOP);
+    let old_leader = leader(&nodes.each_ref());
+    let id = nodes[old_leader].coffer(&["node", "inspect", "self", "--format", "{{.ID}}"]).word();
+    let other = &nodes[(old_leader + 1) % 3];
+    daemons[old_leader].signal(Signal::STOP);
     wait_until("the old leader is down", || listed(other, &id).starts_with("Down"));
     let failures = || {
         let events = other.coffer(&["events", "--since", "0", "--no-follow"]).assert_ok();
         events.matches("state.new=down").count()
     };
     let before = failures();
-    daemons[old].signal(Signal::CONT);
+    daemons[old_leader].signal(Signal::CONT);
     wait_until("it is back", || listed(other, &id).starts_with("Ready"));
-    wait_for_write(&nodes[old]);
+    wait_for_write(&nodes[old_leader]);
     assert_eq!(failures(), before);
 }

@@ -25,11 +25,11 @@ pub(super) fn create(wire: &Wire, name: &str, value: &[u8]) -> Duration {
 }
 
 /// Prints the median, p99 and maximum latency, and returns the maximum.
-fn print_latencies(what: &str, mut times: Vec<Duration>) -> Duration {
+fn print_latencies(label: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
-    let at = |part: usize| times[(times.len() * part / 100).min(times.len() - 1)];
-    let longest = at(100);
-    println!("{what}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}", times.len(), at(50), at(99));
+    let percentile = |percent: usize| times[(times.len() * percent / 100).min(times.len() - 1)];
+    let longest = percentile(100);
+    println!("{label}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}", times.len(), percentile(50), percentile(99));
     longest
 }
 
@@ -41,35 +41,35 @@ fn joining_manager_catches_up_without_blocking_writes() {
     for node in &nodes[..3] {
         wait_until("all managers are voters", || voters(node) == 3);
     }
-    let lead = &nodes[leader(&[&nodes[0], &nodes[1], &nodes[2]])];
-    let wire = Wire::of(lead);
+    let leader_node = &nodes[leader(&[&nodes[0], &nodes[1], &nodes[2]])];
+    let wire = Wire::of(leader_node);
     for number in 0..SECRETS {
         create(&wire, &format!("large-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
-    let before = (0..BEFORE).map(|number| create(&wire, &format!("before-{number}"), b"value"));
-    print_latencies("before", before.collect());
+    let baseline = (0..BEFORE).map(|number| create(&wire, &format!("before-{number}"), b"value"));
+    print_latencies("before", baseline.collect());
     let _fourth = nodes[3].start();
-    let token = token(lead, "manager");
-    let votes = AtomicBool::new(false);
-    let (meanwhile, took) = thread::scope(|scope| {
-        let writing = scope.spawn(|| {
-            let going_on = (0..).take_while(|_| !votes.load(Ordering::Relaxed));
-            let times = going_on.map(|number| create(&wire, &format!("small-{number}"), b"value"));
+    let token = token(leader_node, "manager");
+    let is_voter = AtomicBool::new(false);
+    let (latencies, elapsed) = thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let numbers = (0..).take_while(|_| !is_voter.load(Ordering::Relaxed));
+            let times = numbers.map(|number| create(&wire, &format!("small-{number}"), b"value"));
             times.collect::<Vec<_>>()
         });
-        let over = StopOnDrop(&votes);
+        let guard = StopOnDrop(&is_voter);
         let start = Instant::now();
-        join(&nodes[3], lead, &token).assert_ok();
-        wait_until("the new manager is a voter", || voters(lead) == 4);
-        let took = start.elapsed();
-        drop(over);
-        (writing.join().expect("every write succeeds"), took)
+        join(&nodes[3], leader_node, &token).assert_ok();
+        wait_until("the new manager is a voter", || voters(leader_node) == 4);
+        let elapsed = start.elapsed();
+        drop(guard);
+        (writer.join().expect("every write succeeds"), elapsed)
     });
-    let all = SECRETS + BEFORE + meanwhile.len();
-    println!("the new manager became a voter after {took:?}");
-    let longest = print_latencies("meanwhile", meanwhile);
+    let total = SECRETS + BEFORE + latencies.len();
+    println!("the new manager became a voter after {elapsed:?}");
+    let longest = print_latencies("meanwhile", latencies);
     assert!(longest < STALL, "{longest:?}");
     wait_until("the new manager has all secrets", || {
-        nodes[3].coffer(&["secret", "ls", "-q"]).stdout.lines().count() == all
+        nodes[3].coffer(&["secret", "ls", "-q"]).stdout.lines().count() == total
     });
 }

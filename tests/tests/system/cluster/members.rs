@@ -8,49 +8,49 @@ use coffer_tests::cluster::{
 };
 use coffer_tests::{Daemon, Node, wait_until};
 
-fn demoting(is_leader: bool, is_by_itself: bool) {
+fn demoting(is_leader: bool, is_self_demotion: bool) {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let old_tokens = ["worker", "manager"].map(|role| token(&nodes[0], role));
-    let first = leader(&nodes.each_ref());
-    let gone = if is_leader { first } else { (first + 1) % 3 };
-    let stays = [(gone + 1) % 3, (gone + 2) % 3].map(|one| &nodes[one]);
+    let leader_index = leader(&nodes.each_ref());
+    let demoted_index = if is_leader { leader_index } else { (leader_index + 1) % 3 };
+    let remaining = [(demoted_index + 1) % 3, (demoted_index + 2) % 3].map(|index| &nodes[index]);
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
     }
-    let gone = &nodes[gone];
-    let gone_id = id(gone);
-    for node in stays {
-        let own = id(node);
-        wait_until("all nodes are ready", || listed(stays[0], &own).starts_with("Ready"));
+    let demoted = &nodes[demoted_index];
+    let demoted_id = id(demoted);
+    for node in remaining {
+        let node_id = id(node);
+        wait_until("all nodes are ready", || listed(remaining[0], &node_id).starts_with("Ready"));
     }
-    wait_until("all nodes are ready", || listed(stays[0], &gone_id).starts_with("Ready"));
-    let by = if is_by_itself { gone } else { stays[0] };
+    wait_until("all nodes are ready", || listed(remaining[0], &demoted_id).starts_with("Ready"));
+    let requester = if is_self_demotion { demoted } else { remaining[0] };
     let start = Instant::now();
-    let output = by.coffer(&["node", "demote", &gone_id]).word();
-    assert_eq!(output, format!("Manager {gone_id} demoted in the swarm."));
-    stays[1].secret("right-after", b"value");
+    let output = requester.coffer(&["node", "demote", &demoted_id]).word();
+    assert_eq!(output, format!("Manager {demoted_id} demoted in the swarm."));
+    remaining[1].secret("right-after", b"value");
     println!("the demotion and the next write took {:?}", start.elapsed());
-    for node in stays {
+    for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
     }
     // The tokens and the data key are rotated, so the demoted manager's copies are useless.
     wait_until("the tokens are rotated", || {
-        let new = ["worker", "manager"].map(|role| token(stays[0], role));
+        let new = ["worker", "manager"].map(|role| token(remaining[0], role));
         new.iter().zip(&old_tokens).all(|(new, old)| new != old)
     });
-    wait_for_newer_key(&stays, 1);
+    wait_for_newer_key(&remaining, 1);
     // The demoted manager can no longer read or write, and does not request the new key.
-    let refused = gone.coffer_reading(&["secret", "create", "by-the-demoted", "-"], b"value");
+    let refused = demoted.coffer_reading(&["secret", "create", "by-the-demoted", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
-    let names = stays[0].coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
+    let names = remaining[0].coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "right-after\n");
 
     // The node continues as a worker.
-    wait_listed(stays[0], &gone_id, "Ready");
-    assert_eq!(stays[0].coffer(&["node", "rm", "--force", &gone_id]).word(), gone_id);
-    assert!(!stays[0].coffer(&["node", "ls", "-q"]).assert_ok().contains(&gone_id));
+    wait_listed(remaining[0], &demoted_id, "Ready");
+    assert_eq!(remaining[0].coffer(&["node", "rm", "--force", &demoted_id]).word(), demoted_id);
+    assert!(!remaining[0].coffer(&["node", "ls", "-q"]).assert_ok().contains(&demoted_id));
 }
 
 // Covers case 47 in docs/attacks.md.
@@ -80,16 +80,16 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
     nodes[0].secret("kept", b"value");
-    let leaving = leader(&nodes.each_ref());
-    let stays = [(leaving + 1) % 3, (leaving + 2) % 3].map(|one| &nodes[one]);
-    let leaving = &nodes[leaving];
-    let old = id(leaving);
-    for node in stays {
+    let leaving_index = leader(&nodes.each_ref());
+    let remaining = [(leaving_index + 1) % 3, (leaving_index + 2) % 3].map(|index| &nodes[index]);
+    let leaving = &nodes[leaving_index];
+    let old_id = id(leaving);
+    for node in remaining {
         wait_until("all managers are voters", || voters(node) == 3);
     }
     for node in &nodes {
-        let own = id(node);
-        wait_until("all nodes are ready", || listed(stays[0], &own).starts_with("Ready"));
+        let node_id = id(node);
+        wait_until("all nodes are ready", || listed(remaining[0], &node_id).starts_with("Ready"));
     }
     let refused = leaving.coffer(&["cluster", "leave"]);
     assert!(refused.stderr.contains("participating as a manager"), "{refused:?}");
@@ -98,16 +98,16 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     println!("left after {:?}", start.elapsed());
     assert!(!leaving.state_dir().join("cluster").exists());
     assert!(leaving.coffer(&["secret", "ls"]).stderr.contains("not a swarm manager"));
-    for node in stays {
+    for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
     }
-    wait_listed(stays[0], &old, "Down");
-    let output = join(leaving, stays[1], &token(stays[1], "manager")).word();
+    wait_listed(remaining[0], &old_id, "Down");
+    let output = join(leaving, remaining[1], &token(remaining[1], "manager")).word();
     assert_eq!(output, "This node joined a cluster as a manager.");
-    assert_ne!(id(leaving), old);
+    assert_ne!(id(leaving), old_id);
     let names = leaving.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept\n");
-    assert_eq!(stays[0].coffer(&["node", "rm", &old]).word(), old);
+    assert_eq!(remaining[0].coffer(&["node", "rm", &old_id]).word(), old_id);
     daemons.into_iter().for_each(Daemon::stop);
 }
 
@@ -118,36 +118,36 @@ fn changes_that_would_lose_quorum_are_rejected() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let ids: Vec<_> = nodes.iter().map(id).collect();
-    let first = leader(&nodes.each_ref());
-    let down = (first + 1) % 3;
-    let other = (first + 2) % 3;
+    let leader_index = leader(&nodes.each_ref());
+    let down = (leader_index + 1) % 3;
+    let other = (leader_index + 2) % 3;
     daemons[down].take().unwrap().kill();
-    let by: &Node = &nodes[first];
-    wait_until("the manager is listed as down", || listed(by, &ids[down]) == "Down Unreachable");
-    assert_eq!(by.coffer(&["status"]).code, Some(2), "a manager is missing");
-    let refused = by.coffer(&["node", "demote", &ids[other]]);
+    let manager: &Node = &nodes[leader_index];
+    wait_until("the manager is listed as down", || listed(manager, &ids[down]) == "Down Unreachable");
+    assert_eq!(manager.coffer(&["status"]).code, Some(2), "a manager is missing");
+    let refused = manager.coffer(&["node", "demote", &ids[other]]);
     assert!(refused.stderr.contains("this would result in a loss of quorum"), "{refused:?}");
     let refused = nodes[other].coffer(&["cluster", "leave"]);
     let text = "Removing this node leaves 1 managers out of 3.";
     assert!(refused.stderr.contains(text), "{refused:?}");
-    let refused = by.coffer(&["node", "rm", &ids[down]]);
+    let refused = manager.coffer(&["node", "rm", &ids[down]]);
     assert!(refused.stderr.contains("must be demoted to worker before removal"), "{refused:?}");
     // The dead manager can be removed, because the others form a majority without it.
-    by.coffer(&["node", "demote", &ids[down]]).assert_ok();
-    by.coffer(&["node", "rm", &ids[down]]).assert_ok();
-    wait_until("two voters remain", || voters(by) == 2);
+    manager.coffer(&["node", "demote", &ids[down]]).assert_ok();
+    manager.coffer(&["node", "rm", &ids[down]]).assert_ok();
+    wait_until("two voters remain", || voters(manager) == 2);
     // The removed manager restarts, but is no longer a member.
     daemons[down] = Some(nodes[down].start());
     let start = Instant::now();
     let refused = nodes[down].coffer_reading(&["secret", "create", "no", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(start.elapsed() < Duration::from_secs(25), "{:?}", start.elapsed());
-    by.secret("yes", b"value");
-    let alone = by.coffer(&["node", "demote", &ids[other]]).word();
-    assert_eq!(alone, format!("Manager {} demoted in the swarm.", ids[other]));
-    wait_until("one voter remains", || voters(by) == 1);
-    by.secret("alone", b"value");
-    by.coffer(&["node", "demote", &ids[first]])
+    manager.secret("yes", b"value");
+    let output = manager.coffer(&["node", "demote", &ids[other]]).word();
+    assert_eq!(output, format!("Manager {} demoted in the swarm.", ids[other]));
+    wait_until("one voter remains", || voters(manager) == 1);
+    manager.secret("alone", b"value");
+    manager.coffer(&["node", "demote", &ids[leader_index]])
         .refused_by_daemon("attempting to demote the last manager of the swarm");
 }
 
@@ -162,23 +162,23 @@ fn rotation_after_demotion_survives_leader_death() {
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 4);
     }
-    let first = leader(&nodes.each_ref());
-    let own_ids: Vec<_> = nodes.iter().map(id).collect();
-    for own in &own_ids {
-        wait_until("all nodes are ready", || listed(&nodes[first], own).starts_with("Ready"));
+    let leader_index = leader(&nodes.each_ref());
+    let ids: Vec<_> = nodes.iter().map(id).collect();
+    for node_id in &ids {
+        wait_until("all nodes are ready", || listed(&nodes[leader_index], node_id).starts_with("Ready"));
     }
-    let gone = (first + 1) % 4;
-    let stays = [(first + 2) % 4, (first + 3) % 4];
+    let demoted = (leader_index + 1) % 4;
+    let remaining_indexes = [(leader_index + 2) % 4, (leader_index + 3) % 4];
     let old_token = token(&nodes[0], "manager");
-    nodes[first].coffer(&["node", "demote", &own_ids[gone]]).assert_ok();
-    assert_eq!(voters(&nodes[first]), 3, "the demoted manager should already have left Raft");
-    daemons[first].take().unwrap().kill();
-    let left = stays.map(|one| &nodes[one]);
-    wait_for_newer_key(&left, 1);
-    assert_ne!(token(left[0], "manager"), old_token);
-    assert_eq!(voters(left[0]), 3);
-    daemons[first] = Some(nodes[first].start());
-    wait_for_newer_key(&[left[0], left[1], &nodes[first]], 1);
+    nodes[leader_index].coffer(&["node", "demote", &ids[demoted]]).assert_ok();
+    assert_eq!(voters(&nodes[leader_index]), 3, "the demoted manager should already have left Raft");
+    daemons[leader_index].take().unwrap().kill();
+    let survivors = remaining_indexes.map(|index| &nodes[index]);
+    wait_for_newer_key(&survivors, 1);
+    assert_ne!(token(survivors[0], "manager"), old_token);
+    assert_eq!(voters(survivors[0]), 3);
+    daemons[leader_index] = Some(nodes[leader_index].start());
+    wait_for_newer_key(&[survivors[0], survivors[1], &nodes[leader_index]], 1);
 }
 
 #[test]
@@ -188,8 +188,8 @@ fn last_two_managers_can_leave_concurrently() {
     std::thread::scope(|scope| {
         for node in &nodes {
             scope.spawn(|| {
-                let left = node.coffer(&["cluster", "leave", "--force"]);
-                assert_eq!(left.code, Some(0), "{left:?}");
+                let run = node.coffer(&["cluster", "leave", "--force"]);
+                assert_eq!(run.code, Some(0), "{run:?}");
             });
         }
     });
@@ -205,8 +205,8 @@ fn forced_leave_that_would_lose_quorum_changes_nothing() {
     let refused = nodes[1].coffer(&["cluster", "leave", "--force"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("majority"), "{refused:?}");
     let format = "{{.Spec.Role}} {{.Status.State}}";
-    let shown = nodes[0].coffer(&["node", "inspect", "-f", format, &id(&nodes[1])]);
-    assert_eq!(shown.assert_ok(), "manager ready\n");
+    let run = nodes[0].coffer(&["node", "inspect", "-f", format, &id(&nodes[1])]);
+    assert_eq!(run.assert_ok(), "manager ready\n");
 }
 
 #[test]
@@ -214,9 +214,9 @@ fn forced_leave_that_would_lose_quorum_changes_nothing() {
 fn status_reports_dead_leader_right_after_failover() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let lead = leader(&nodes.each_ref());
-    let survivor = &nodes[(lead + 1) % 3];
-    daemons.remove(lead).kill();
+    let leader_index = leader(&nodes.each_ref());
+    let survivor = &nodes[(leader_index + 1) % 3];
+    daemons.remove(leader_index).kill();
     wait_for_write(survivor);
     let status = survivor.coffer(&["status"]);
     assert!(status.code == Some(2) && status.stdout.contains("is unreachable"), "{status:?}");

@@ -24,26 +24,26 @@ fn cluster(nodes: &[Node; 3]) -> [Option<Daemon<'_>>; 3] {
 }
 
 /// Returns the address in a node's record.
-fn recorded(by: &Node, id: &str) -> String {
-    by.coffer(&["node", "inspect", id, "--format", "{{.Status.Addr}}"]).stdout.trim().to_owned()
+fn recorded(observer: &Node, id: &str) -> String {
+    observer.coffer(&["node", "inspect", id, "--format", "{{.Status.Addr}}"]).stdout.trim().to_owned()
 }
 
 /// Returns a node's Raft address, as shown by `coffer status`.
-fn shown(by: &Node, id: &str) -> String {
-    let status = status(by).unwrap_or_default();
+fn shown(observer: &Node, id: &str) -> String {
+    let status = status(observer).unwrap_or_default();
     let managers = status["Managers"].as_array().cloned().unwrap_or_default();
-    let one = managers.iter().find(|one| text(one, "NodeID") == id);
-    one.map(|one| text(one, "Addr")).unwrap_or_default()
+    let manager = managers.iter().find(|manager| text(manager, "NodeID") == id);
+    manager.map(|manager| text(manager, "Addr")).unwrap_or_default()
 }
 
-/// Waits until every manager in `by` has the node's new address and the node is ready.
+/// Waits until every manager in `observers` has the node's new address and the node is ready.
 #[track_caller]
-fn wait_known(by: &[&Node], id: &str, addr: &str) {
-    for node in by {
+fn wait_known(observers: &[&Node], id: &str, addr: &str) {
+    for node in observers {
         wait_until("the node record has the new address", || recorded(node, id) == addr);
         wait_until("Raft uses the new address", || shown(node, id) == addr);
     }
-    wait_until("the node is ready", || listed(by[0], id).starts_with("Ready"));
+    wait_until("the node is ready", || listed(observers[0], id).starts_with("Ready"));
 }
 
 fn names(node: &Node) -> String {
@@ -54,21 +54,21 @@ fn names(node: &Node) -> String {
 fn moved_follower_is_reachable_and_counts_toward_quorum() {
     let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
-    let lead = leader(&nodes.each_ref());
-    let moved = (lead + 1) % 3;
-    let third = (lead + 2) % 3;
+    let leader_index = leader(&nodes.each_ref());
+    let moved = (leader_index + 1) % 3;
+    let third = (leader_index + 2) % 3;
     let node = &nodes[moved];
-    let own = id(&nodes[moved]);
+    let moved_id = id(&nodes[moved]);
     daemons[moved].take().unwrap().kill();
-    nodes[lead].secret("meanwhile", b"value");
-    let there = own_address();
-    daemons[moved] = Some(Daemon::start(node, node.cofferd_moved_to(&there)));
+    nodes[leader_index].secret("meanwhile", b"value");
+    let new_addr = own_address();
+    daemons[moved] = Some(Daemon::start(node, node.cofferd_moved_to(&new_addr)));
     wait_until("the moved manager has caught up", || names(node) == "meanwhile\n");
-    wait_known(&[&nodes[lead], &nodes[third], node], &own, &there);
+    wait_known(&[&nodes[leader_index], &nodes[third], node], &moved_id, &new_addr);
     node.secret("from-there", b"value");
     // With the third manager down, the majority depends on the moved one.
     daemons[third].take().unwrap().kill();
-    nodes[lead].secret("two-of-three", b"value");
+    nodes[leader_index].secret("two-of-three", b"value");
     wait_until("the moved manager has every secret", || {
         names(node) == "from-there\nmeanwhile\ntwo-of-three\n"
     });
@@ -97,23 +97,23 @@ fn two_managers_move_in_turn_after_a_full_restart() {
     let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let first = leader(&nodes.each_ref());
-    let [second, third] = [1, 2].map(|next| (first + next) % 3);
+    let [second, third] = [1, 2].map(|step| (first + step) % 3);
     let ids = nodes.each_ref().map(id);
     nodes[first].secret("before", b"value");
     daemons.iter_mut().for_each(|daemon| daemon.take().unwrap().kill());
-    let theirs = [own_address(), own_address()];
-    for (place, node) in nodes.iter().enumerate() {
+    let new_addrs = [own_address(), own_address()];
+    for (index, node) in nodes.iter().enumerate() {
         let command =
-            if place == first { node.cofferd_moved_to(&theirs[0]) } else { node.cofferd() };
-        daemons[place] = Some(Daemon::start(node, command));
+            if index == first { node.cofferd_moved_to(&new_addrs[0]) } else { node.cofferd() };
+        daemons[index] = Some(Daemon::start(node, command));
     }
-    wait_known(&nodes.each_ref(), &ids[first], &theirs[0]);
+    wait_known(&nodes.each_ref(), &ids[first], &new_addrs[0]);
     // The second manager can now reach the first only at its new address.
     daemons[second].take().unwrap().kill();
     nodes[first].secret("between", b"value");
     let node = &nodes[second];
-    daemons[second] = Some(Daemon::start(node, node.cofferd_moved_to(&theirs[1])));
-    wait_known(&nodes.each_ref(), &ids[second], &theirs[1]);
+    daemons[second] = Some(Daemon::start(node, node.cofferd_moved_to(&new_addrs[1])));
+    wait_known(&nodes.each_ref(), &ids[second], &new_addrs[1]);
     daemons[third].take().unwrap().kill();
     nodes[first].secret("two-that-moved", b"value");
     wait_until("the moved manager has every secret", || {
@@ -129,10 +129,10 @@ fn moved_managers_find_each_other_through_one_address() {
     let ids = nodes.each_ref().map(id);
     nodes[0].secret("before", b"value");
     daemons.iter_mut().for_each(|daemon| daemon.take().unwrap().kill());
-    let theirs = [own_address(), own_address(), own_address()];
-    for (place, node) in nodes.iter().enumerate() {
-        let mut command = node.cofferd_moved_to(&theirs[place]);
-        if place == 1 {
+    let new_addrs = [own_address(), own_address(), own_address()];
+    for (index, node) in nodes.iter().enumerate() {
+        let mut command = node.cofferd_moved_to(&new_addrs[index]);
+        if index == 1 {
             // On its own, the first manager finds no peers and logs a hint.
             let first = daemons[0].as_ref().unwrap();
             wait_until("the hint is logged", || first.log().contains("--manager-addr IP:PORT"));
@@ -141,12 +141,12 @@ fn moved_managers_find_each_other_through_one_address() {
                 "the log must not advise a voter to leave"
             );
         }
-        if place > 0 {
-            command.args(["--manager-addr", &theirs[0]]);
+        if index > 0 {
+            command.args(["--manager-addr", &new_addrs[0]]);
         }
-        daemons[place] = Some(Daemon::start(node, command));
+        daemons[index] = Some(Daemon::start(node, command));
     }
-    for (id, addr) in ids.iter().zip(&theirs) {
+    for (id, addr) in ids.iter().zip(&new_addrs) {
         wait_known(&nodes.each_ref(), id, addr);
     }
     wait_until("the cluster serves reads again", || names(&nodes[1]) == "before\n");
@@ -159,12 +159,12 @@ fn worker_finds_moved_manager_through_manager_addr() {
     let daemons = [manager.start_cluster(), worker.start()];
     add_worker(&worker, &manager);
     daemons.into_iter().for_each(Daemon::kill);
-    let there = own_address();
-    let _manager = Daemon::start(&manager, manager.cofferd_moved_to(&there));
-    wait_known(&[&manager], &id(&manager), &there);
+    let new_addr = own_address();
+    let _manager = Daemon::start(&manager, manager.cofferd_moved_to(&new_addr));
+    wait_known(&[&manager], &id(&manager), &new_addr);
     let is_connected = || worker.coffer(&["status"]).code == Some(0);
     let mut command = worker.cofferd();
-    command.args(["--manager-addr", &there]);
+    command.args(["--manager-addr", &new_addr]);
     let daemon = Daemon::start(&worker, command);
     wait_until("the worker has a session", is_connected);
     daemon.stop();
@@ -185,8 +185,8 @@ fn client_chosen_listen_address_persists_until_leave() {
     let mut socket = UnixStream::connect(node.socket()).unwrap();
     write!(socket, "POST /swarm/init HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())
         .unwrap();
-    let answer = std::io::read_to_string(socket).unwrap();
-    assert!(answer.contains(" 200 OK"), "{answer}");
+    let response = std::io::read_to_string(socket).unwrap();
+    assert!(response.contains(" 200 OK"), "{response}");
     let join_command = node.coffer(&["cluster", "join-token", "worker"]).assert_ok();
     assert!(join_command.contains(&format!("{}:2400", hosts.address(0))), "{join_command}");
     daemon.stop();
@@ -203,11 +203,11 @@ fn single_manager_records_its_new_address() {
     let [node] = nodes::<1>();
     let daemon = node.start_cluster();
     daemon.kill();
-    let there = own_address();
-    let _daemon = Daemon::start(&node, node.cofferd_moved_to(&there));
-    wait_known(&[&node], &id(&node), &there);
+    let new_addr = own_address();
+    let _daemon = Daemon::start(&node, node.cofferd_moved_to(&new_addr));
+    wait_known(&[&node], &id(&node), &new_addr);
     let command = node.coffer(&["cluster", "join-token", "manager"]).assert_ok();
-    assert!(command.contains(&there), "{command}");
+    assert!(command.contains(&new_addr), "{command}");
 }
 
 #[test]
@@ -222,31 +222,31 @@ fn manager_cannot_claim_another_managers_address() {
     // that is unreachable or belongs to another one.
     let impostor = Impostor::of(&nodes[2]);
     for addr in [&addresses[1], &own_address()] {
-        let place = AdmitRequest {
+        let request = AdmitRequest {
             addr: addr.clone(),
             hostname: "host".to_owned(),
             engine_version: "0".to_owned(),
         };
-        let refused = impostor.call(&nodes[0], "/coffer.v1.Managers/Admit", &place).unwrap_err();
+        let refused = impostor.call(&nodes[0], "/coffer.v1.Managers/Admit", &request).unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{addr}: {refused:?}");
     }
     // A real manager that advertises another manager's address logs an error, and remains reachable
     // at its old address.
     let mut command = nodes[2].cofferd();
     command.args(["--advertise-addr", &addresses[1]]);
-    let wrong = Daemon::start(&nodes[2], command);
+    let misconfigured = Daemon::start(&nodes[2], command);
     let text = format!("{} is the address of manager {}", addresses[1], ids[1]);
-    wait_until("the conflict is logged", || wrong.log().contains(&text));
+    wait_until("the conflict is logged", || misconfigured.log().contains(&text));
     for node in &nodes {
         for (id, addr) in ids.iter().zip(&addresses) {
             assert_eq!((&recorded(node, id), &shown(node, id)), (addr, addr));
         }
     }
     nodes[2].secret("from-the-third", b"value");
-    wrong.stop();
-    let there = own_address();
-    daemons[2] = Some(Daemon::start(&nodes[2], nodes[2].cofferd_moved_to(&there)));
-    wait_known(&nodes.each_ref(), &ids[2], &there);
+    misconfigured.stop();
+    let new_addr = own_address();
+    daemons[2] = Some(Daemon::start(&nodes[2], nodes[2].cofferd_moved_to(&new_addr)));
+    wait_known(&nodes.each_ref(), &ids[2], &new_addr);
 }
 
 #[test]
@@ -259,10 +259,10 @@ fn new_manager_follows_a_moved_and_rekeyed_leader() {
     let token = token(&first, "manager");
     let remote = first.address().unwrap();
     let args = ["swarm", "join", "--advertise-addr", &advertised, "--token", &token, remote];
-    let mut joining = second.coffer_command(&args).stderr(Stdio::null()).spawn().unwrap();
+    let mut join_process = second.coffer_command(&args).stderr(Stdio::null()).spawn().unwrap();
     wait_until("the new manager is admitted", || daemons[1].log().contains("joined as a manager"));
     daemons.into_iter().for_each(Daemon::kill);
-    joining.wait().unwrap();
+    join_process.wait().unwrap();
     let leader = Daemon::start(&first, first.cofferd_moved_to(&own_address()));
     first.coffer(&["node", "renew", &id(&first)]).assert_ok();
     wait_until("the key changes", || leader.log().contains("this manager has a new peer key"));

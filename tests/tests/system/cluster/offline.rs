@@ -25,9 +25,9 @@ pub(crate) fn write_past(nodes: &[&Node], index: u64) {
     // Wait for two snapshots, because the entries that the first covers are purged before the
     // second is taken.
     for _ in 0..2 {
-        let past = |node: &Node| snapshot_index(node).max(index + 8);
-        let past: Vec<_> = nodes.iter().map(|node| (*node, past(node))).collect();
-        while past.iter().any(|(node, past)| snapshot_index(node) <= *past) {
+        let threshold_of = |node: &Node| snapshot_index(node).max(index + 8);
+        let thresholds: Vec<_> = nodes.iter().map(|node| (*node, threshold_of(node))).collect();
+        while thresholds.iter().any(|(node, threshold)| snapshot_index(node) <= *threshold) {
             let name = format!("big-{count}");
             nodes[0].coffer_reading(&["secret", "create", &name, "-"], &value).assert_ok();
             count += 1;
@@ -42,23 +42,23 @@ fn manager_offline_during_log_purge_receives_a_snapshot() {
     let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    let away = (leader(&nodes.each_ref()) + 1) % 3;
-    daemons[away].take().unwrap().kill();
-    let here = [(away + 1) % 3, (away + 2) % 3];
-    let before = applied(&nodes[here[0]]);
-    write_past(&here.map(|one| &nodes[one]), before);
-    daemons[away] = Some(nodes[away].start());
+    let offline = (leader(&nodes.each_ref()) + 1) % 3;
+    daemons[offline].take().unwrap().kill();
+    let online = [(offline + 1) % 3, (offline + 2) % 3];
+    let before = applied(&nodes[online[0]]);
+    write_past(&online.map(|index| &nodes[index]), before);
+    daemons[offline] = Some(nodes[offline].start());
     let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
-    assert_eq!(names(&nodes[away]), names(&nodes[here[0]]));
+    assert_eq!(names(&nodes[offline]), names(&nodes[online[0]]));
     assert!(
-        snapshot_index(&nodes[away]) > before,
+        snapshot_index(&nodes[offline]) > before,
         "the manager should have caught up from a snapshot"
     );
-    nodes[away].secret("after", b"value");
+    nodes[offline].secret("after", b"value");
     // The installed snapshot survives a restart.
-    daemons[away].take().unwrap().kill();
-    daemons[away] = Some(nodes[away].start());
-    assert_eq!(names(&nodes[away]), names(&nodes[here[1]]));
+    daemons[offline].take().unwrap().kill();
+    daemons[offline] = Some(nodes[offline].start());
+    assert_eq!(names(&nodes[offline]), names(&nodes[online[1]]));
 }
 
 /// The manager receives a snapshot sealed under a key that it has never seen.
@@ -70,22 +70,22 @@ fn manager_catches_up_after_key_rotation_and_log_purge() {
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
-    let away = (leader(&nodes.each_ref()) + 1) % 3;
-    daemons[away].take().unwrap().kill();
-    let here = [(away + 1) % 3, (away + 2) % 3];
-    let one = &nodes[here[0]];
-    let other = &nodes[here[1]];
-    let before = applied(one);
-    one.coffer(&["cluster", "rotate-keys"]).assert_ok();
-    let newer = wait_for_newer_key(&[one, other], 1);
-    write_past(&[one, other], before);
-    daemons[away] = Some(nodes[away].start());
-    let shown =
+    let offline = (leader(&nodes.each_ref()) + 1) % 3;
+    daemons[offline].take().unwrap().kill();
+    let online = [(offline + 1) % 3, (offline + 2) % 3];
+    let first = &nodes[online[0]];
+    let second = &nodes[online[1]];
+    let before = applied(first);
+    first.coffer(&["cluster", "rotate-keys"]).assert_ok();
+    let new_epoch = wait_for_newer_key(&[first, second], 1);
+    write_past(&[first, second], before);
+    daemons[offline] = Some(nodes[offline].start());
+    let read_config =
         |node: &Node| node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout;
     wait_until("the manager reads a value sealed under the new key", || {
-        shown(&nodes[away]) == "c2hvd24=\n"
+        read_config(&nodes[offline]) == "c2hvd24=\n"
     });
-    assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), newer);
+    assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), new_epoch);
     daemons.into_iter().flatten().for_each(Daemon::stop);
 }
 
@@ -97,34 +97,34 @@ fn manager_with_rolled_back_disk_serves_no_stale_data() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"old").assert_ok();
-    let away = (leader(&nodes.each_ref()) + 1) % 3;
-    let back = &nodes[away];
-    let here = &nodes[(away + 1) % 3];
-    let shown =
+    let offline = (leader(&nodes.each_ref()) + 1) % 3;
+    let rolled_back = &nodes[offline];
+    let peer = &nodes[(offline + 1) % 3];
+    let read_config =
         |node: &Node| node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout;
-    assert_eq!(shown(back), "b2xk\n");
-    daemons[away].take().unwrap().kill();
-    let older = back.scratch().path("older");
-    copy(&back.state_dir(), &older);
-    daemons[away] = Some(back.start());
-    here.coffer_reading(&["config", "rotate", "c", "-"], b"new").assert_ok();
-    wait_until("the manager has applied the change", || shown(back) == "bmV3\n");
-    daemons[away].take().unwrap().kill();
-    std::fs::remove_dir_all(back.state_dir()).unwrap();
-    copy(&older, &back.state_dir());
-    daemons[away] = Some(back.start());
+    assert_eq!(read_config(rolled_back), "b2xk\n");
+    daemons[offline].take().unwrap().kill();
+    let old_state = rolled_back.scratch().path("older");
+    copy(&rolled_back.state_dir(), &old_state);
+    daemons[offline] = Some(rolled_back.start());
+    peer.coffer_reading(&["config", "rotate", "c", "-"], b"new").assert_ok();
+    wait_until("the manager has applied the change", || read_config(rolled_back) == "bmV3\n");
+    daemons[offline].take().unwrap().kill();
+    std::fs::remove_dir_all(rolled_back.state_dir()).unwrap();
+    copy(&old_state, &rolled_back.state_dir());
+    daemons[offline] = Some(rolled_back.start());
     wait_until("the manager has caught up", || {
-        let output = shown(back);
+        let output = read_config(rolled_back);
         assert_ne!(output, "b2xk\n", "the manager served a stale value");
         output == "bmV3\n"
     });
-    back.secret("after", b"value");
-    assert_eq!(shown(here), "bmV3\n", "the other managers should be unaffected");
+    rolled_back.secret("after", b"value");
+    assert_eq!(read_config(peer), "bmV3\n", "the other managers should be unaffected");
     daemons.into_iter().flatten().for_each(Daemon::stop);
 }
 
 /// Copies a directory, preserving modes and owners because the daemon checks them.
 fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
-    assert!(copied.success());
+    let exit_status = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
+    assert!(exit_status.success());
 }

@@ -24,22 +24,22 @@ fn root_rotation_survives_full_disk_and_erases_old_key() {
     let managers = [first, second];
     let daemons = form(&managers);
     let [first, second] = &managers;
-    let old = root(first);
+    let old_root = root(first);
     let backup = file(first, "backup");
     first.coffer(&["backup", "save", "-r", RECIPIENT, &backup]).assert_ok();
     let epoch = KeyFiles::of(first).keyring.newest().epoch;
 
     // This manager cannot store the new root, so the rotation must wait for it.
-    let in_the_way = second.state_dir().join("cluster/identity.new");
-    std::fs::create_dir(&in_the_way).expect("the directory can be created");
+    let blocker = second.state_dir().join("cluster/identity.new");
+    std::fs::create_dir(&blocker).expect("the directory can be created");
     first.coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
-    let waits = || daemons[1].log().matches("root rotation is stalled").count();
-    wait_until("the write has failed three times", || waits() >= 3);
+    let stall_count = || daemons[1].log().matches("root rotation is stalled").count();
+    wait_until("the write has failed three times", || stall_count() >= 3);
     let status = first.coffer(&["cluster", "ca", "--status"]).assert_ok();
     assert!(status.contains("rotated CA certificates: 1/2 nodes"), "{status}");
-    assert_eq!(root(first), old);
-    std::fs::remove_dir(&in_the_way).expect("the directory is empty");
-    wait_until("the rotation finishes", || managers.iter().all(|node| root(node) != old));
+    assert_eq!(root(first), old_root);
+    std::fs::remove_dir(&blocker).expect("the directory is empty");
+    wait_until("the rotation finishes", || managers.iter().all(|node| root(node) != old_root));
 
     // The old root's key was sealed under a data key that no longer exists.
     wait_until("the data key is gone", || {
@@ -53,7 +53,7 @@ fn root_rotation_survives_full_disk_and_erases_old_key() {
     std::fs::write(&key, IDENTITY).expect("the file is writable");
     let restored = third.coffer(&["backup", "restore", "-i", &key, &backup]);
     assert_eq!(restored.code, Some(0), "{restored:?}");
-    assert_eq!(root(&third), old);
+    assert_eq!(root(&third), old_root);
     let chain = pem_to_der(&credentials(&third).chain).expect("the chain is valid PEM");
     let chain: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
     let now_secs = coffer_os::clock::now().secs();

@@ -13,10 +13,10 @@ const DAY_SECS: i64 = 86_400;
 /// Forms a cluster, stops the last manager, and restarts the others `seconds` later.
 fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
     let mut daemons = form(nodes);
-    let last = id(&nodes[2]);
+    let last_id = id(&nodes[2]);
     wait_for_write(&nodes[2]);
     daemons.remove(2).kill();
-    wait_until("the last manager is down", || listed(&nodes[0], &last).starts_with("Down"));
+    wait_until("the last manager is down", || listed(&nodes[0], &last_id).starts_with("Down"));
     daemons.into_iter().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, seconds));
     [nodes[0].start(), nodes[1].start()]
@@ -33,7 +33,7 @@ fn manager_that_missed_renewals_can_start_first() {
     });
     nodes[..2].iter().for_each(wait_for_write);
     daemons.into_iter().for_each(Daemon::kill);
-    let _daemons = [2, 0, 1].map(|at| nodes[at].start());
+    let _daemons = [2, 0, 1].map(|index| nodes[index].start());
     nodes.iter().for_each(wait_for_write);
 }
 
@@ -46,7 +46,7 @@ fn manager_that_missed_root_rotation_counts_toward_quorum() {
     wait_for_write(&nodes[0]);
     nodes[0].coffer(&["cluster", "ca", "--rotate"]).succeeded();
     daemons.into_iter().for_each(Daemon::kill);
-    let _daemons = [2, 0].map(|at| nodes[at].start());
+    let _daemons = [2, 0].map(|index| nodes[index].start());
     wait_for_write(&nodes[2]);
 }
 
@@ -58,14 +58,14 @@ fn manager_that_missed_a_data_key_counts_toward_quorum() {
     let mut daemons = form(&nodes);
     nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").assert_ok();
     daemons.remove(2).kill();
-    let by = &nodes[leader(&[&nodes[0], &nodes[1]])];
-    by.coffer(&["cluster", "rotate-keys", "--detach"]).succeeded();
+    let leader_node = &nodes[leader(&[&nodes[0], &nodes[1]])];
+    leader_node.coffer(&["cluster", "rotate-keys", "--detach"]).succeeded();
     wait_for_newer_key(&[&nodes[0], &nodes[1]], 1);
     // The outdated manager needs a snapshot, which is sealed under the key that it missed.
-    write_past(&[&nodes[0], &nodes[1]], status(by).unwrap()["AppliedIndex"].as_u64().unwrap());
+    write_past(&[&nodes[0], &nodes[1]], status(leader_node).unwrap()["AppliedIndex"].as_u64().unwrap());
     daemons.into_iter().for_each(Daemon::kill);
-    let _daemons = [2, 0].map(|at| nodes[at].start());
+    let _daemons = [2, 0].map(|index| nodes[index].start());
     wait_for_write(&nodes[2]);
-    let shown = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "kept"]);
-    assert_eq!(shown.word(), "c2hvd24=");
+    let run = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "kept"]);
+    assert_eq!(run.word(), "c2hvd24=");
 }

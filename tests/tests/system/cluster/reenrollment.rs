@@ -27,32 +27,32 @@ fn is_connected(worker: &Node) -> bool {
 fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let nodes = faketime::nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    let away = (leader(&nodes.each_ref()) + 1) % 3;
-    let [one, other] = [1, 2].map(|step| &nodes[(away + step) % 3]);
-    daemons[away].take().expect("the daemon is running").kill();
-    let first = one.coffer(&["cluster", "ca"]).assert_ok();
+    let offline = (leader(&nodes.each_ref()) + 1) % 3;
+    let [manager, peer] = [1, 2].map(|step| &nodes[(offline + step) % 3]);
+    daemons[offline].take().expect("the daemon is running").kill();
+    let old_root = manager.coffer(&["cluster", "ca"]).assert_ok();
     // A rotation does not wait for a node that has been down this long.
     for node in &nodes {
         faketime::step(node, DAY / 2);
     }
     wait_until("the root CA is rotated", || {
-        let run = one.coffer(&["cluster", "ca", "--rotate"]);
-        run.code == Some(0) && one.coffer(&["cluster", "ca"]).assert_ok() != first
+        let run = manager.coffer(&["cluster", "ca", "--rotate"]);
+        run.code == Some(0) && manager.coffer(&["cluster", "ca"]).assert_ok() != old_root
     });
-    daemons[away] = Some(nodes[away].start());
-    wait_until("the manager recovers automatically", || writes(&nodes[away], "back"));
-    let own = id(&nodes[away]);
-    one.coffer(&["node", "demote", &own]).assert_ok();
-    wait_until("the node is a worker", || is_connected(&nodes[away]));
-    wait_until("the node is ready", || listed(other, &own) == "Ready");
-    assert_eq!(id(&nodes[away]), own);
+    daemons[offline] = Some(nodes[offline].start());
+    wait_until("the manager recovers automatically", || writes(&nodes[offline], "back"));
+    let node_id = id(&nodes[offline]);
+    manager.coffer(&["node", "demote", &node_id]).assert_ok();
+    wait_until("the node is a worker", || is_connected(&nodes[offline]));
+    wait_until("the node is ready", || listed(peer, &node_id) == "Ready");
+    assert_eq!(id(&nodes[offline]), node_id);
     daemons.into_iter().flatten().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, 400 * DAY));
-    let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
-    wait_until("the managers find each other", || writes(one, "later") && voters(other) == 2);
-    wait_until("the worker finds the managers", || is_connected(&nodes[away]));
-    wait_until("the worker has a certificate again", || certificate_expiry(&nodes[away]) > 0);
+    let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
+    let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    wait_until("the managers find each other", || writes(manager, "later") && voters(peer) == 2);
+    wait_until("the worker finds the managers", || is_connected(&nodes[offline]));
+    wait_until("the worker has a certificate again", || certificate_expiry(&nodes[offline]) > 0);
 }
 
 /// The worker first returns with an expired certificate after a root rotation, and then without its
@@ -67,10 +67,10 @@ fn worker_reenrolls_with_its_key_or_a_token() {
     let daemon = worker.start();
     join(worker, first, &token(first, "worker")).assert_ok();
     wait_until("the worker has a session", || is_connected(worker));
-    let own = id(worker);
+    let worker_id = id(worker);
     let before = certificate_expiry(first);
     daemon.kill();
-    wait_until("the worker is down", || listed(first, &own) == "Down");
+    wait_until("the worker is down", || listed(first, &worker_id) == "Down");
     manager.stop();
     // A rotation does not wait for a node that has been down this long. A jump of more than a day
     // would not count.
@@ -93,11 +93,11 @@ fn worker_reenrolls_with_its_key_or_a_token() {
     daemon.stop();
     std::fs::remove_dir_all(worker.state_dir().join("cluster"))
         .expect("the cluster directory exists");
-    let again = first.coffer(&["node", "reenroll", "-q", &own]).word();
+    let reenroll_token = first.coffer(&["node", "reenroll", "-q", &worker_id]).word();
     let _daemon = worker.start();
-    wait_until("the node joins", || join(worker, first, &again).code == Some(0));
+    wait_until("the node joins", || join(worker, first, &reenroll_token).code == Some(0));
     wait_until("the worker has a session", || is_connected(worker));
-    assert_eq!(id(worker), own, "the node ID should be unchanged");
-    let other = join(worker, first, &again);
-    assert_ne!(other.code, Some(0), "{other:?}");
+    assert_eq!(id(worker), worker_id, "the node ID should be unchanged");
+    let second_join = join(worker, first, &reenroll_token);
+    assert_ne!(second_join.code, Some(0), "{second_join:?}");
 }

@@ -11,16 +11,16 @@ const FORCE: [&str; 4] = ["cluster", "init", "--force-new-cluster", "--yes"];
 fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let by = &nodes[0];
+    let manager = &nodes[0];
     let removed = &nodes[2];
     let removed_id = id(removed);
     wait_for_write(removed);
     daemons.remove(2).kill();
-    wait_for_write(by);
-    by.coffer(&["node", "demote", &removed_id]).succeeded();
-    by.coffer(&["node", "rm", "--force", &removed_id]).succeeded();
+    wait_for_write(manager);
+    manager.coffer(&["node", "demote", &removed_id]).succeeded();
+    manager.coffer(&["node", "rm", "--force", &removed_id]).succeeded();
     // The manager must learn of its removal even though its certificate is no longer trusted.
-    by.coffer(&["cluster", "ca", "--rotate"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate"]).succeeded();
     let _daemon = removed.start();
     wait_until("status reports the removal", || {
         removed.coffer(&["status"]).stdout.contains("was removed")
@@ -50,24 +50,24 @@ fn forced_recovery_is_refused_while_a_leader_exists() {
 fn compromised_root_rotation_demotes_offline_managers() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let by = &nodes[0];
-    let down = id(&nodes[2]);
+    let manager = &nodes[0];
+    let down_id = id(&nodes[2]);
     daemons.remove(2).kill();
-    wait_for_write(by);
-    by.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
-    wait_until("two voters remain", || voters(by) == 2);
-    assert_eq!(by.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down]).word(), "worker");
+    wait_for_write(manager);
+    manager.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
+    wait_until("two voters remain", || voters(manager) == 2);
+    assert_eq!(manager.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down_id]).word(), "worker");
 }
 
 #[test]
 fn a_refused_compromised_rotation_demotes_no_manager() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let by = &nodes[0];
+    let manager = &nodes[0];
     daemons.remove(2).kill();
-    wait_for_write(by);
-    by.coffer(&["cluster", "ca", "--rotate", "--detach"]).succeeded();
-    let refused = by.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]);
+    wait_for_write(manager);
+    manager.coffer(&["cluster", "ca", "--rotate", "--detach"]).succeeded();
+    let refused = manager.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]);
     assert_eq!(refused.code, Some(1), "a rotation is under way: {refused:?}");
-    assert_eq!(voters(by), 3);
+    assert_eq!(voters(manager), 3);
 }

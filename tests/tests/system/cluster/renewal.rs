@@ -15,7 +15,7 @@ fn certificate_expiry(node: &Node) -> Option<i64> {
 fn day(node: &Node) -> String {
     node.coffer(&["config", "ls", "--stale"]).assert_ok();
     let newest = node.coffer(&["audit", "tail", "-n", "1", "--format", "{{.Time}}"]).assert_ok();
-    newest.chars().take_while(|letter| *letter != 'T').collect()
+    newest.chars().take_while(|c| *c != 'T').collect()
 }
 
 fn writes(node: &Node, name: &str) -> bool {
@@ -31,18 +31,18 @@ fn managers_renew_certificates_before_they_expire() {
         node.with_environment(environment)
     });
     let daemons = form(&nodes);
-    let first = nodes
+    let old_expiries = nodes
         .each_ref()
         .map(|node| certificate_expiry(node).expect("the manager has a certificate"));
     daemons.into_iter().for_each(Daemon::stop);
     // After four fifths of 90 days, every certificate is due for renewal.
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
-    let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
-    for (node, first) in nodes.iter().zip(first) {
+    let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
+    let daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    for (node, old_expiry) in nodes.iter().zip(old_expiries) {
         wait_until("the certificate is renewed", || {
             certificate_expiry(node)
-                .is_some_and(|certificate_expiry| certificate_expiry > first + 70 * DAY)
+                .is_some_and(|certificate_expiry| certificate_expiry > old_expiry + 70 * DAY)
         });
     }
     // Move past the expiry of the original certificates, and of all connections made with them.
@@ -51,13 +51,13 @@ fn managers_renew_certificates_before_they_expire() {
     for (node, before) in nodes.iter().zip(before) {
         wait_until("the manager's clock has advanced", || day(node) != before);
     }
-    for (at, node) in nodes.iter().enumerate() {
-        wait_until("a write succeeds", || writes(node, &format!("later{at}")));
+    for (index, node) in nodes.iter().enumerate() {
+        wait_until("a write succeeds", || writes(node, &format!("later{index}")));
         wait_until("a read succeeds", || node.coffer(&["secret", "ls"]).code == Some(0));
     }
     daemons.into_iter().for_each(Daemon::stop);
-    let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
+    let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
+    let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
     wait_until("the managers reconnect", || writes(&nodes[0], "again"));
     for node in &nodes {
         let log =
@@ -78,14 +78,14 @@ fn failed_certificate_write_is_retried_without_lockout() {
     });
     form(&nodes).into_iter().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
-    let in_the_way = nodes[1].state_dir().join("cluster/identity.new");
-    std::fs::create_dir(&in_the_way).expect("the directory can be created");
-    let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
-    let failed = || daemons[1].log().matches("certificate could not be renewed").count();
-    wait_until("the renewal has failed three times", || failed() >= 3);
+    let blocker = nodes[1].state_dir().join("cluster/identity.new");
+    std::fs::create_dir(&blocker).expect("the directory can be created");
+    let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
+    let daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    let failure_count = || daemons[1].log().matches("certificate could not be renewed").count();
+    wait_until("the renewal has failed three times", || failure_count() >= 3);
     assert!(writes(&nodes[1], "meanwhile"), "{}", daemons[1].log());
-    std::fs::remove_dir(&in_the_way).expect("the directory is empty");
+    std::fs::remove_dir(&blocker).expect("the directory is empty");
     wait_until("the certificate is renewed", || {
         daemons[1].log().contains("this manager has a new certificate")
     });
@@ -99,32 +99,32 @@ fn node_renew_rotates_one_certificate_on_demand() {
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let ids = nodes.each_ref().map(id);
-    let by = &nodes[1];
-    let issued = || by.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
+    let manager = &nodes[1];
+    let issuance_log = || manager.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
     for (node, id) in nodes.iter().zip(&ids) {
-        let count = issued().lines().count();
-        let file = identity(node);
-        let output = by.coffer(&["node", "renew", id]).assert_ok();
+        let old_count = issuance_log().lines().count();
+        let old_identity = identity(node);
+        let output = manager.coffer(&["node", "renew", id]).assert_ok();
         assert!(output.ends_with(&format!("Node {id} has a new certificate.\n")), "{output}");
-        assert!(issued().lines().count() > count);
-        wait_until("the node has stored its new key", || identity(node) != file);
+        assert!(issuance_log().lines().count() > old_count);
+        wait_until("the node has stored its new key", || identity(node) != old_identity);
     }
-    let audit = by.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
+    let audit = manager.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     assert!(audit.contains("Renew"), "{audit}");
-    assert!(writes(by, "after"));
+    assert!(writes(manager, "after"));
 
     // Promote a third manager, so that the cluster keeps its quorum when one is stopped.
-    by.coffer(&["node", "promote", &ids[2]]).assert_ok();
-    wait_until("three managers vote", || coffer_tests::cluster::voters(by) == 3);
+    manager.coffer(&["node", "promote", &ids[2]]).assert_ok();
+    wait_until("three managers vote", || coffer_tests::cluster::voters(manager) == 3);
     daemons.remove(0).stop();
-    wait_until("the manager is down", || listed(by, &ids[0]).starts_with("Down"));
-    by.coffer(&["node", "renew", "-d", &ids[0]]).assert_ok();
-    let down = by.coffer(&["node", "renew", &ids[0]]);
-    assert!(down.code == Some(1) && down.stderr.contains("when it returns"), "{down:?}");
-    let _again = nodes[0].start();
+    wait_until("the manager is down", || listed(manager, &ids[0]).starts_with("Down"));
+    manager.coffer(&["node", "renew", "-d", &ids[0]]).assert_ok();
+    let run = manager.coffer(&["node", "renew", &ids[0]]);
+    assert!(run.code == Some(1) && run.stderr.contains("when it returns"), "{run:?}");
+    let _restarted = nodes[0].start();
     wait_until("the manager has renewed its certificate", || {
-        let pending = ["node", "inspect", "-f", "{{.RenewalPending}}", &ids[0]];
-        by.coffer(&pending).stdout == "false\n"
+        let inspect_args = ["node", "inspect", "-f", "{{.RenewalPending}}", &ids[0]];
+        manager.coffer(&inspect_args).stdout == "false\n"
     });
 }

@@ -16,18 +16,18 @@ use rustix::process::Signal;
 const DELAY_MS: u64 = 40;
 
 /// Returns the role in a node's record, according to one manager's possibly stale state.
-fn recorded_role(by: &Node, id: &str) -> String {
-    let run = by.coffer(&["node", "inspect", "--stale", "--format", "{{.Spec.Role}}", id]);
+fn recorded_role(manager: &Node, id: &str) -> String {
+    let run = manager.coffer(&["node", "inspect", "--stale", "--format", "{{.Spec.Role}}", id]);
     run.stdout.trim().to_owned()
 }
 
 /// Starts a command, and interrupts it once it has changed the role in the node's record.
-fn request_role(by: &Node, command: &str, id: &str, role: &str) {
-    let mut command = by.coffer_command(&["node", command, id]);
+fn request_role(manager: &Node, command: &str, id: &str, role: &str) {
+    let mut command = manager.coffer_command(&["node", command, id]);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the record has the new role", || {
         let has_exited = child.try_wait().unwrap().is_some();
-        let is_changed = recorded_role(by, id) == role;
+        let is_changed = recorded_role(manager, id) == role;
         let mut error = || std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
         assert!(is_changed || !has_exited, "the command failed: {}", error());
         is_changed
@@ -68,10 +68,10 @@ impl<'a> Pair<'a> {
     fn restart(&mut self) {
         self.daemons.iter().for_each(|daemon| daemon.signal(Signal::KILL));
         self.daemons.drain(..).for_each(Daemon::kill);
-        for (at, node) in self.nodes.iter().enumerate() {
-            let started = Daemon::spawn(node, node.cofferd());
-            self.proxies.set_pid(at, Some(started.pid()));
-            self.daemons.push(started.ready());
+        for (index, node) in self.nodes.iter().enumerate() {
+            let starting = Daemon::spawn(node, node.cofferd());
+            self.proxies.set_pid(index, Some(starting.pid()));
+            self.daemons.push(starting.ready());
         }
     }
 
@@ -79,21 +79,21 @@ impl<'a> Pair<'a> {
     /// changed the record. At that point, Raft still needs two round trips to finish the change.
     /// Returns the remaining manager.
     fn begin_demotion(&self, is_leader_demoted: bool) -> &'a Node {
-        let lead = leader(&self.nodes.each_ref());
-        let demoted = if is_leader_demoted { lead } else { 1 - lead };
+        let leader_index = leader(&self.nodes.each_ref());
+        let demoted = if is_leader_demoted { leader_index } else { 1 - leader_index };
         let remaining = &self.nodes[1 - demoted];
         let id = id(&self.nodes[demoted]);
         // Watch the event stream, because polling with a command would be too slow.
         let path = remaining.scratch().path("events");
-        let mut events = self.nodes[lead].coffer_command(&["events", "--since", "1h"]);
+        let mut events = self.nodes[leader_index].coffer_command(&["events", "--since", "1h"]);
         let events = events.stdout(File::create(&path).unwrap()).spawn().unwrap();
-        let printed = || fs::read_to_string(&path).unwrap();
-        wait_until("events are printed", || !printed().is_empty());
+        let output = || fs::read_to_string(&path).unwrap();
+        wait_until("events are printed", || !output().is_empty());
         self.change_rules(|rule| rule.delay_ms = DELAY_MS);
         let mut demote = remaining.coffer_command(&["node", "demote", &id]);
         let demote = demote.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let is_request = |line: &str| line.contains("node update") && line.contains("by=root");
-        wait_until("the record changes", || printed().lines().any(is_request));
+        wait_until("the record changes", || output().lines().any(is_request));
         self.change_rules(|rule| rule.is_held = true);
         for mut child in [events, demote] {
             child.kill().unwrap();
@@ -152,8 +152,8 @@ fn promoted_dead_worker_does_not_become_a_voter() {
     let worker_id = add_worker(&worker, &manager);
     daemon.kill();
     request_role(&manager, "promote", &worker_id, "manager");
-    let shown = listed(&manager, &worker_id);
-    assert!(!shown.contains("Reachable"), "{shown}");
+    let listing = listed(&manager, &worker_id);
+    assert!(!listing.contains("Reachable"), "{listing}");
     let refused = manager.coffer(&["node", "demote", &id(&manager)]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     wait_for_write(&manager);
@@ -164,19 +164,19 @@ fn promoted_dead_worker_does_not_become_a_voter() {
 fn demotion_right_after_a_manager_dies_is_refused() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let lead = leader(&nodes.each_ref());
-    let dead = (lead + 1) % 3;
-    let alive = (lead + 2) % 3;
+    let leader_index = leader(&nodes.each_ref());
+    let dead = (leader_index + 1) % 3;
+    let alive = (leader_index + 2) % 3;
     let ids = nodes.each_ref().map(id);
     wait_until("all nodes are ready", || {
-        ids.iter().all(|id| listed(&nodes[lead], id).starts_with("Ready"))
+        ids.iter().all(|id| listed(&nodes[leader_index], id).starts_with("Ready"))
     });
     daemons.remove(dead).kill();
-    let refused = nodes[lead].coffer(&["node", "demote", &ids[alive]]);
+    let refused = nodes[leader_index].coffer(&["node", "demote", &ids[alive]]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.stderr.contains("quorum"), "{refused:?}");
-    assert_eq!(recorded_role(&nodes[lead], &ids[alive]), "manager");
-    wait_for_write(&nodes[lead]);
+    assert_eq!(recorded_role(&nodes[leader_index], &ids[alive]), "manager");
+    wait_for_write(&nodes[leader_index]);
 }
 
 #[test]
@@ -185,18 +185,18 @@ fn a_promotion_waits_for_a_voter_that_is_down() {
     let nodes = nodes::<4>();
     let mut daemons = form(&nodes[..3]);
     let _worker = nodes[3].start();
-    let by = &nodes[0];
-    let down = id(&nodes[2]);
-    let worker = add_worker(&nodes[3], by);
+    let manager = &nodes[0];
+    let down_id = id(&nodes[2]);
+    let worker = add_worker(&nodes[3], manager);
     daemons.remove(2).kill();
-    wait_for_write(by);
-    let failed = by.coffer(&["node", "promote", &worker]);
+    wait_for_write(manager);
+    let failed = manager.coffer(&["node", "promote", &worker]);
     assert_eq!(failed.code, Some(1), "{failed:?}");
-    let name = by.coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down]).word();
+    let name = manager.coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down_id]).word();
     assert!(failed.stderr.contains(&format!("waiting for {name},")), "{failed:?}");
-    assert_eq!(voters(by), 3);
-    let _back = nodes[2].start();
-    wait_until("the promotion finishes", || voters(by) == 4);
+    assert_eq!(voters(manager), 3);
+    let _restarted = nodes[2].start();
+    wait_until("the promotion finishes", || voters(manager) == 4);
 }
 
 #[test]
@@ -205,15 +205,15 @@ fn demoting_the_missing_voter_lets_a_promotion_finish() {
     let nodes = nodes::<4>();
     let mut daemons = form(&nodes[..3]);
     let _worker = nodes[3].start();
-    let by = &nodes[0];
-    let down = id(&nodes[2]);
-    let worker = add_worker(&nodes[3], by);
+    let manager = &nodes[0];
+    let down_id = id(&nodes[2]);
+    let worker = add_worker(&nodes[3], manager);
     daemons.remove(2).kill();
-    wait_for_write(by);
-    request_role(by, "promote", &worker, "manager");
-    by.coffer(&["node", "demote", &down]).succeeded();
-    wait_until("the promotion finishes", || listed(by, &worker) == "Ready Reachable");
-    assert_eq!(voters(by), 3);
+    wait_for_write(manager);
+    request_role(manager, "promote", &worker, "manager");
+    manager.coffer(&["node", "demote", &down_id]).succeeded();
+    wait_until("the promotion finishes", || listed(manager, &worker) == "Ready Reachable");
+    assert_eq!(voters(manager), 3);
     wait_for_write(&nodes[3]);
 }
 
@@ -223,15 +223,15 @@ fn consecutive_role_changes_and_a_root_rotation_all_finish() {
     let nodes = nodes::<3>();
     let _managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
-    let by = &nodes[0];
+    let manager = &nodes[0];
     let node = &nodes[2];
-    let node_id = add_worker(node, by);
+    let node_id = add_worker(node, manager);
     for (command, count) in [("promote", 3), ("demote", 2), ("promote", 3), ("demote", 2)] {
-        by.coffer(&["node", command, &node_id]).succeeded();
-        assert_eq!(voters(by), count, "after {command}");
+        manager.coffer(&["node", command, &node_id]).succeeded();
+        assert_eq!(voters(manager), count, "after {command}");
     }
-    by.coffer(&["cluster", "ca", "--rotate"]).succeeded();
-    wait_until("the node is a worker", || has_session(node) && listed(by, &node_id) == "Ready");
+    manager.coffer(&["cluster", "ca", "--rotate"]).succeeded();
+    wait_until("the node is a worker", || has_session(node) && listed(manager, &node_id) == "Ready");
 }
 
 #[test]

@@ -28,25 +28,25 @@ fn rotate(node: &Node) -> String {
 /// Writes and reads over existing and new connections until stopped. Returns the failed calls and
 /// the number of successful ones.
 fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
-    let mut failed = Vec::new();
-    let mut done = 0;
+    let mut failures = Vec::new();
+    let mut successes = 0;
     for round in 0.. {
         if is_over.load(Ordering::Relaxed) {
             break;
         }
         let node = nodes[round % nodes.len()];
         let name = format!("s{round}");
-        let made = node.coffer_reading(&["secret", "create", &name, "-"], b"value");
-        let read = nodes[(round + 1) % nodes.len()].coffer(&["secret", "inspect", &name]);
-        for run in [made, read] {
+        let create_run = node.coffer_reading(&["secret", "create", &name, "-"], b"value");
+        let inspect_run = nodes[(round + 1) % nodes.len()].coffer(&["secret", "inspect", &name]);
+        for run in [create_run, inspect_run] {
             if run.code == Some(0) {
-                done += 1;
+                successes += 1;
             } else {
-                failed.push(run);
+                failures.push(run);
             }
         }
     }
-    (failed, done)
+    (failures, successes)
 }
 
 /// Runs `action` while the cluster is under load, and returns the results of that load.
@@ -54,11 +54,11 @@ fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
 fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        let working = scope.spawn(|| work(nodes, &is_over));
-        let over = StopOnDrop(&is_over);
+        let load = scope.spawn(|| work(nodes, &is_over));
+        let guard = StopOnDrop(&is_over);
         action();
-        drop(over);
-        working.join().expect("the load thread does not panic")
+        drop(guard);
+        load.join().expect("the load thread does not panic")
     })
 }
 
@@ -68,30 +68,30 @@ fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
 fn no_call_fails_during_two_root_rotations() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
-    let all = nodes.each_ref();
-    let first = root(&nodes[0]);
-    let before = token(&nodes[0], "manager");
-    let (failed, done) = while_working(&all, || {
+    let managers = nodes.each_ref();
+    let first_root = root(&nodes[0]);
+    let old_token = token(&nodes[0], "manager");
+    let (failures, successes) = while_working(&managers, || {
         let output = rotate(&nodes[1]);
         for part in ["desired root digest: sha256:", "rotated TLS certificates: 3/3 nodes"] {
             assert!(output.contains(part), "{output}");
         }
-        let second = root(&nodes[0]);
-        assert_ne!(second, first);
-        assert!(output.contains(&second), "{output}");
+        let second_root = root(&nodes[0]);
+        assert_ne!(second_root, first_root);
+        assert!(output.contains(&second_root), "{output}");
         rotate(&nodes[2]);
-        assert_ne!(root(&nodes[2]), second);
+        assert_ne!(root(&nodes[2]), second_root);
     });
     let logs = || daemons.iter().map(Daemon::log).collect::<Vec<_>>().join("\n");
-    assert!(failed.is_empty(), "{failed:?} of {done}\n{}", logs());
-    assert!(done > 10, "{done}");
+    assert!(failures.is_empty(), "{failures:?} of {successes}\n{}", logs());
+    assert!(successes > 10, "{successes}");
     // The join tokens are rotated along with the root CA.
-    let after = token(&nodes[0], "manager");
-    let halves =
-        |token: &str| token.rsplit_once('-').map(|(root, own)| (root.to_owned(), own.to_owned()));
-    let old = halves(&before).expect("the token contains a hyphen");
-    let new = halves(&after).expect("the token contains a hyphen");
-    assert!(old.0 != new.0 && old.1 != new.1, "{before} {after}");
+    let new_token = token(&nodes[0], "manager");
+    let split_token =
+        |token: &str| token.rsplit_once('-').map(|(root, secret)| (root.to_owned(), secret.to_owned()));
+    let old = split_token(&old_token).expect("the token contains a hyphen");
+    let new = split_token(&new_token).expect("the token contains a hyphen");
+    assert!(old.0 != new.0 && old.1 != new.1, "{old_token} {new_token}");
 }
 
 /// An abort in any phase keeps the original root CA, and a later rotation succeeds.
@@ -101,19 +101,19 @@ fn no_call_fails_during_two_root_rotations() {
 fn root_rotation_can_be_aborted_and_retried() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
-    let first = root(&nodes[0]);
-    let before = token(&nodes[0], "worker");
-    let nothing = nodes[0].coffer(&["cluster", "ca", "--abort"]);
-    assert!(nothing.stderr.contains("no root CA rotation is in progress"), "{nothing:?}");
+    let first_root = root(&nodes[0]);
+    let old_token = token(&nodes[0], "worker");
+    let early_abort = nodes[0].coffer(&["cluster", "ca", "--abort"]);
+    assert!(early_abort.stderr.contains("no root CA rotation is in progress"), "{early_abort:?}");
     nodes[0].coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
-    let second = nodes[1].coffer(&["cluster", "ca", "--rotate", "-d"]);
-    assert!(second.stderr.contains("a root CA rotation is in progress"), "{second:?}");
+    let second_rotation = nodes[1].coffer(&["cluster", "ca", "--rotate", "-d"]);
+    assert!(second_rotation.stderr.contains("a root CA rotation is in progress"), "{second_rotation:?}");
     let aborted = nodes[1].coffer(&["cluster", "ca", "--abort"]);
     assert_eq!(aborted.code, Some(0), "{aborted:?}");
     assert!(!rotates(&nodes[1]), "--abort should wait until the rotation has stopped");
-    assert_eq!((root(&nodes[2]), token(&nodes[2], "worker")), (first.clone(), before));
-    assert_ne!(rotate(&nodes[2]), first);
-    assert_ne!(root(&nodes[2]), first);
+    assert_eq!((root(&nodes[2]), token(&nodes[2], "worker")), (first_root.clone(), old_token));
+    assert_ne!(rotate(&nodes[2]), first_root);
+    assert_ne!(root(&nodes[2]), first_root);
     // The state on disk is enough for the managers to reconnect.
     daemons.into_iter().for_each(Daemon::stop);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
@@ -130,22 +130,22 @@ fn root_rotation_can_be_aborted_and_retried() {
 fn root_rotation_survives_killed_leaders() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    let first = root(&nodes[0]);
+    let first_root = root(&nodes[0]);
     nodes[0].coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
     for _ in 0..4 {
-        let lead = leader(&nodes.each_ref());
-        daemons[lead].take().expect("the daemon is running").kill();
-        daemons[lead] = Some(nodes[lead].start());
+        let leader_index = leader(&nodes.each_ref());
+        daemons[leader_index].take().expect("the daemon is running").kill();
+        daemons[leader_index] = Some(nodes[leader_index].start());
     }
     for node in &nodes {
         wait_until("the root CA is rotated", || {
             let run = node.coffer(&["cluster", "ca"]);
-            run.code == Some(0) && run.stdout != first
+            run.code == Some(0) && run.stdout != first_root
         });
     }
     wait_until("the rotation finishes", || nodes.iter().all(|node| !rotates(node)));
-    for (at, node) in nodes.iter().enumerate() {
-        let name = format!("after{at}");
+    for (index, node) in nodes.iter().enumerate() {
+        let name = format!("after{index}");
         wait_until("a write succeeds", || {
             node.coffer_reading(&["secret", "create", &name, "-"], b"value").code == Some(0)
         });
@@ -155,23 +155,23 @@ fn root_rotation_survives_killed_leaders() {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn certificate_lost_in_a_crash_is_reissued() {
-    let [manager, worker, late] = nodes::<3>();
+    let [manager, worker, newcomer] = nodes::<3>();
     let daemon = manager.start_cluster();
-    let working = worker.start();
+    let worker_daemon = worker.start();
     add_worker(&worker, &manager);
     // The rotation waits for the worker before it issues any certificate.
-    working.kill();
+    worker_daemon.kill();
     manager.coffer(&["cluster", "ca", "--rotate", "--wait-for-all", "-d"]).succeeded();
     wait_until("the manager trusts both roots", || daemon.log().contains("trusted roots changed"));
     // A directory in place of the temporary file makes every write of the identity fail.
-    let obstacle = manager.state_dir().join("cluster/identity.new");
-    std::fs::create_dir(&obstacle).unwrap();
-    let _working = worker.start();
+    let blocker = manager.state_dir().join("cluster/identity.new");
+    std::fs::create_dir(&blocker).unwrap();
+    let _worker_daemon = worker.start();
     wait_until("the old root is being retired", || daemon.log().contains("phase=Retiring"));
     daemon.kill();
-    std::fs::remove_dir(&obstacle).unwrap();
+    std::fs::remove_dir(&blocker).unwrap();
     let _daemon = manager.start();
     wait_until("the rotation ends", || !rotates(&manager));
-    let _late = late.start();
-    add_worker(&late, &manager);
+    let _newcomer = newcomer.start();
+    add_worker(&newcomer, &manager);
 }

@@ -14,11 +14,11 @@ fn delay_max() -> Duration {
     Duration::from_millis(millis)
 }
 
-fn rotate(by: &Node, value: &str) -> f64 {
-    let file = by.scratch().path(value);
+fn rotate(node: &Node, value: &str) -> f64 {
+    let file = node.scratch().path(value);
     fs::write(&file, value).unwrap();
     let file = file.display();
-    by.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).assert_ok();
+    node.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).assert_ok();
     Duration::from_nanos(coffer_os::clock::now().nanos()).as_secs_f64()
 }
 
@@ -27,17 +27,17 @@ fn rotate(by: &Node, value: &str) -> f64 {
 fn rotation_reaches_three_hosts_atomically() {
     let hosts = Hosts::for_test(3);
     let reader = reader::command(None);
-    let nodes: Vec<Node> = (0..3).map(|at| Node::for_test().on_host(&hosts, at)).collect();
+    let nodes: Vec<Node> = (0..3).map(|index| Node::for_test().on_host(&hosts, index)).collect();
     let daemons = cluster::form(&nodes);
     let first = &nodes[0];
     for name in ["a", "b"] {
         first.secret(name, b"v0");
     }
-    let create = ["service", "create", "--name", "web", "--mode", "global", "--env"];
+    let create_args = ["service", "create", "--name", "web", "--mode", "global", "--env"];
     let grants = ["TASK={{.Node.ID}}", "--secret", "a", "--secret", "b", "--"];
     let reader: Vec<_> = reader.iter().map(String::as_str).collect();
-    let all = [&create[..], &grants, &reader].concat();
-    wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
+    let args = [&create_args[..], &grants, &reader].concat();
+    wait_until("the cluster supports templates", || first.coffer(&args).code == Some(0));
     let output = || {
         let output = first.coffer(&["service", "logs", "--no-task-ids", "web"]).stdout;
         output
@@ -45,28 +45,28 @@ fn rotation_reaches_three_hosts_atomically() {
             .map(|line| line.rsplit("| ").next().unwrap_or(line).to_owned() + "\n")
             .collect::<String>()
     };
-    let reached = |value: &str| {
-        let (seen, _) = parse_reader_output(&output());
-        seen.iter().filter(|seen| seen.value == value).count()
+    let count_reads = |value: &str| {
+        let (reads, _) = parse_reader_output(&output());
+        reads.iter().filter(|read| read.value == value).count()
     };
-    wait_until("all three tasks read the first value", || reached("v0") == 3);
-    let mut answered = vec![0.0];
+    wait_until("all three tasks read the first value", || count_reads("v0") == 3);
+    let mut response_times = vec![0.0];
     for round in 1..=8 {
         let value = format!("v{round}");
-        answered.push(rotate(&nodes[round % 3], &value));
-        wait_until("all three tasks read the new value", || reached(&value) == 3);
+        response_times.push(rotate(&nodes[round % 3], &value));
+        wait_until("all three tasks read the new value", || count_reads(&value) == 3);
     }
-    let (seen, faults) = parse_reader_output(&output());
+    let (reads, faults) = parse_reader_output(&output());
     assert_eq!(faults, Vec::<String>::new());
-    for seen in &seen {
-        let round: usize = seen.value.trim_start_matches('v').parse().unwrap();
-        let late = seen.last_before - answered[round];
+    for read in &reads {
+        let round: usize = read.value.trim_start_matches('v').parse().unwrap();
+        let delay = read.last_before - response_times[round];
         assert!(
-            round == 0 || late < delay_max().as_secs_f64(),
-            "stale read {late} s after the response: {seen:?}"
+            round == 0 || delay < delay_max().as_secs_f64(),
+            "stale read {delay} s after the response: {read:?}"
         );
     }
     first.coffer(&["secret", "rollback", "a", "b"]).assert_ok();
-    wait_until("all three tasks read the previous value", || reached("v7") == 6);
+    wait_until("all three tasks read the previous value", || count_reads("v7") == 6);
     daemons.into_iter().rev().for_each(coffer_tests::Daemon::stop);
 }

@@ -30,10 +30,10 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
         .coffer(&["secret", "create", "s1", "/dev/null"])
         .code
         .expect("the command exits normally");
-    let taken = nodes[1].coffer_reading(&["secret", "create", "s1", "-"], b"value");
+    let duplicate = nodes[1].coffer_reading(&["secret", "create", "s1", "-"], b"value");
     assert!(
-        taken.stderr.contains("already exists"),
-        "a follower should forward the error: {taken:?}"
+        duplicate.stderr.contains("already exists"),
+        "a follower should forward the error: {duplicate:?}"
     );
     let removed = nodes[2].coffer(&["secret", "rm", "s1"]).word();
     assert_eq!(removed, "s1");
@@ -50,8 +50,8 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
 fn forwarded_call_is_audited_on_every_manager() {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
-    for (name, by) in [("a", &nodes[1]), ("b", &nodes[2])] {
-        let id = by.secret(name, b"value");
+    for (name, writer) in [("a", &nodes[1]), ("b", &nodes[2])] {
+        let id = writer.secret(name, b"value");
         let is_recorded = |node: &Node| {
             let tail = node.coffer(&["audit", "tail", "--format", "json"]).stdout;
             tail.lines().any(|line| line.contains("Secrets/Create") && line.contains(&id))
@@ -72,20 +72,20 @@ fn stale_and_at_least_reads_work_without_quorum() {
     nodes[0].secret("first", b"value");
     let index = nodes[0].coffer(&["secret", "inspect", "-f", "{{.Version.Index}}", "first"]).word();
     for node in &nodes {
-        let seen = node.coffer(&["secret", "ls", "--at-least", &index, "--format", "{{.Name}}"]);
-        assert_eq!(seen.word(), "first");
+        let run = node.coffer(&["secret", "ls", "--at-least", &index, "--format", "{{.Name}}"]);
+        assert_eq!(run.word(), "first");
     }
     daemons.drain(1..).for_each(coffer_tests::Daemon::kill);
-    let alone = &nodes[0];
-    assert!(alone.coffer(&["secret", "ls"]).stderr.contains("does not have a leader"));
+    let survivor = &nodes[0];
+    assert!(survivor.coffer(&["secret", "ls"]).stderr.contains("does not have a leader"));
     let node_id =
-        alone.coffer(&["node", "inspect", "--stale", "--format", "{{.ID}}", "self"]).word();
+        survivor.coffer(&["node", "inspect", "--stale", "--format", "{{.ID}}", "self"]).word();
     for args in [
         &["secret", "ls", "--stale", "--format", "{{.Name}}"][..],
         &["secret", "ls", "--at-least", &index, "--format", "{{.Name}}"],
         &["secret", "inspect", "--stale", "-f", "{{.Spec.Name}}", "first"],
     ] {
-        assert_eq!(alone.coffer(args).word(), "first", "{args:?}");
+        assert_eq!(survivor.coffer(args).word(), "first", "{args:?}");
     }
     for args in [
         &["secret", "versions", "--stale", "first"][..],
@@ -94,11 +94,11 @@ fn stale_and_at_least_reads_work_without_quorum() {
         &["node", "inspect", "--at-least", &index, &node_id],
         &["service", "ls", "--stale"],
     ] {
-        assert_eq!(alone.coffer(args).code, Some(0), "{args:?}");
+        assert_eq!(survivor.coffer(args).code, Some(0), "{args:?}");
     }
-    let early = alone.coffer(&["secret", "ls", "--at-least", "1000000"]);
+    let too_new = survivor.coffer(&["secret", "ls", "--at-least", "1000000"]);
     let text = "this manager is at log index";
-    assert!(early.code == Some(1) && early.stderr.contains(text), "{early:?}");
-    let both = alone.coffer(&["secret", "ls", "--stale", "--at-least", "1"]);
-    assert_eq!(both.code, Some(125), "{both:?}");
+    assert!(too_new.code == Some(1) && too_new.stderr.contains(text), "{too_new:?}");
+    let conflicting = survivor.coffer(&["secret", "ls", "--stale", "--at-least", "1"]);
+    assert_eq!(conflicting.code, Some(125), "{conflicting:?}");
 }

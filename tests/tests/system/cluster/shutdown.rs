@@ -13,12 +13,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 fn daemons_in_tests_have_several_worker_threads() {
     let node = Node::for_test();
     let daemon = node.start();
-    let wanted = std::env::var("TOKIO_WORKER_THREADS").map_or(4, |count| count.parse().unwrap());
+    let expected = std::env::var("TOKIO_WORKER_THREADS").map_or(4, |count| count.parse().unwrap());
     coffer_tests::wait_until("all worker threads run", || {
         let threads = fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap();
         let names =
-            threads.filter_map(|one| fs::read_to_string(one.ok()?.path().join("comm")).ok());
-        names.filter(|name| name.starts_with("tokio-")).count() >= wanted
+            threads.filter_map(|entry| fs::read_to_string(entry.ok()?.path().join("comm")).ok());
+        names.filter(|name| name.starts_with("tokio-")).count() >= expected
     });
     daemon.stop();
 }
@@ -37,7 +37,7 @@ fn sigterm_with_open_anonymous_connections_does_not_panic() {
         connection.read_u8().await.unwrap();
         connection
     };
-    let _open: Vec<_> = (1..=8).map(|number| runtime.block_on(connect(number))).collect();
+    let _connections: Vec<_> = (1..=8).map(|number| runtime.block_on(connect(number))).collect();
     daemon.stop();
 }
 

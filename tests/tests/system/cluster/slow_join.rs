@@ -40,8 +40,8 @@ enum Transfer {
 #[ignore = "needs root: run .ci/run"]
 fn join_keeps_waiting_while_log_entries_arrive() {
     let heal = |proxies: &Proxies, _: &Node| proxies.heal();
-    let joined = slow_join(Transfer::Log, SECRETS, join, heal);
-    assert_eq!(joined.word(), JOINED);
+    let run = slow_join(Transfer::Log, SECRETS, join, heal);
+    assert_eq!(run.word(), JOINED);
 }
 
 #[test]
@@ -57,29 +57,29 @@ fn promotion_keeps_waiting_while_a_snapshot_arrives() {
 #[ignore = "needs root: run .ci/run"]
 fn slow_snapshot_is_not_restarted() {
     let watch = |proxies: &Proxies, node: &Node| {
-        let first = incoming_snapshot(node);
+        let snapshot = incoming_snapshot(node);
         holds_for("the same transfer continues", SNAPSHOT_TIMEOUT, || {
-            incoming_snapshot(node) == first
+            incoming_snapshot(node) == snapshot
         });
         proxies.heal();
     };
-    let joined = slow_join(Transfer::Snapshot, 160, join, watch);
-    assert_eq!(joined.word(), JOINED);
+    let run = slow_join(Transfer::Snapshot, 160, join, watch);
+    assert_eq!(run.word(), JOINED);
 }
 
 #[test]
 #[ignore = "needs root: run .ci/run"]
 fn join_times_out_once_data_stops_arriving() {
     let cut = |proxies: &Proxies, _: &Node| proxies.change(|rules| rules[0][1].is_held = true);
-    let joined = slow_join(Transfer::Log, SECRETS, join, cut);
-    assert!(joined.stderr.starts_with("Timeout was reached before node joined."), "{joined:?}");
+    let run = slow_join(Transfer::Log, SECRETS, join, cut);
+    assert!(run.stderr.starts_with("Timeout was reached before node joined."), "{run:?}");
 }
 
 #[test]
 #[ignore = "needs root: run .ci/run"]
 fn leaving_cancels_a_slow_join() {
-    let joined = slow_join(Transfer::Snapshot, SECRETS, join, leave);
-    joined.refused_by_daemon(CANCELED);
+    let run = slow_join(Transfer::Snapshot, SECRETS, join, leave);
+    run.refused_by_daemon(CANCELED);
 }
 
 #[test]
@@ -89,13 +89,13 @@ fn canceled_docker_join_tries_no_other_address() {
     assert!(response.contains(CANCELED), "{response}");
 }
 
-/// Runs `join` for a second manager over a slow link, and calls `then` once it has outlasted the
+/// Runs `join` for a second manager over a slow link, and calls `after_timeout` once it has outlasted the
 /// usual timeout. Returns the result of `join`.
 fn slow_join<T: Send>(
     transfer: Transfer,
     secrets: usize,
     join: fn(&Node, &Node, &str) -> T,
-    then: impl FnOnce(&Proxies, &Node),
+    after_timeout: impl FnOnce(&Proxies, &Node),
 ) -> T {
     // The proxies identify each manager by inspecting its file descriptors.
     needs::root();
@@ -111,12 +111,12 @@ fn slow_join<T: Send>(
     proxies.change(|rules| rules[0][1].kib_per_sec = KIB_PER_SEC);
     let token = token(first, "manager");
     thread::scope(|scope| {
-        let joining = scope.spawn(|| join(second, first, &token));
-        holds_for("the join is waiting", PAST_JOIN_TIMEOUT, || !joining.is_finished());
+        let join_thread = scope.spawn(|| join(second, first, &token));
+        holds_for("the join is waiting", PAST_JOIN_TIMEOUT, || !join_thread.is_finished());
         assert_eq!(incoming_snapshot(second).is_some(), transfer == Transfer::Snapshot);
-        then(&proxies, second);
-        wait_until("the join returns", || joining.is_finished());
-        joining.join().unwrap()
+        after_timeout(&proxies, second);
+        wait_until("the join returns", || join_thread.is_finished());
+        join_thread.join().unwrap()
     })
 }
 
@@ -145,8 +145,8 @@ fn leave(_: &Proxies, node: &Node) {
 }
 
 /// Joins through Docker's API with two addresses, and returns the HTTP response.
-fn docker_join(node: &Node, other: &Node, token: &str) -> String {
-    let addresses = [other.address(); 2];
+fn docker_join(node: &Node, manager: &Node, token: &str) -> String {
+    let addresses = [manager.address(); 2];
     let body = json!({ "RemoteAddrs": addresses, "JoinToken": token }).to_string();
     let head = "POST /swarm/join HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json";
     let mut connection = UnixStream::connect(node.socket()).unwrap();

@@ -11,15 +11,15 @@ use serde_json::Value;
 /// A script that prints the secret whenever it changes.
 const READER: &str = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
 
-fn join_as_worker(worker: &Node, first: &Node) -> String {
-    join(worker, first, &token(first, "worker")).word();
-    let own = id(worker);
-    wait_listed(first, &own, "Ready");
-    own
+fn join_as_worker(worker: &Node, manager: &Node) -> String {
+    join(worker, manager, &token(manager, "worker")).word();
+    let node_id = id(worker);
+    wait_listed(manager, &node_id, "Ready");
+    node_id
 }
 
-fn lines(by: &Node, text: &str) -> usize {
-    by.coffer(&["service", "logs", "web"]).stdout.matches(text).count()
+fn lines(manager: &Node, text: &str) -> usize {
+    manager.coffer(&["service", "logs", "web"]).stdout.matches(text).count()
 }
 
 // Covers cases 61, D8 in docs/attacks.md.
@@ -31,21 +31,21 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
     let daemon = worker.start();
     join_as_worker(worker, first);
     first.secret("pw", b"one");
-    let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
+    let create_args = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let marker = format!("reader-of-{}", worker.scratch().name());
-    let marked = format!("{READER} # {marker}");
-    let command = ["--secret", "pw", "--", "sh", "-c", &marked];
-    first.coffer(&[&create[..], &command].concat()).assert_ok();
+    let script = format!("{READER} # {marker}");
+    let command = ["--secret", "pw", "--", "sh", "-c", &script];
+    first.coffer(&[&create_args[..], &command].concat()).assert_ok();
     first.logs_with("web", "reads one");
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     first.logs_with("web", "reads two");
     first.coffer(&["secret", "rollback", "pw"]).assert_ok();
     wait_until("the task reads the first value again", || lines(first, "reads one") == 2);
-    let runs = || first_with_argument(&marker);
-    let before = runs();
+    let find_task = || first_with_argument(&marker);
+    let before = find_task();
     // The task is unaffected while the manager is down.
     manager.stop();
-    assert_eq!(runs(), before);
+    assert_eq!(find_task(), before);
     let _manager = first.start();
     wait_until("a leader is elected", || leader_of(&[first]).is_some());
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
@@ -60,40 +60,40 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
         versions.lines().any(|line| line.contains("web") && line.contains('3'))
     });
     first.coffer(&["service", "rm", "web"]).assert_ok();
-    wait_until("the task has exited", || runs().is_none());
+    wait_until("the task has exited", || find_task().is_none());
     daemon.stop();
     worker.assert_nothing_runs();
 }
 
 /// Changes the role of a node that runs a task, and checks that the task keeps running.
-fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
+fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str) {
     let [first, second] = nodes::<2>();
     let _manager = first.start_cluster();
     let daemon = second.start();
-    join(&second, &first, &token(&first, joins_as)).assert_ok();
-    let own = id(&second);
+    join(&second, &first, &token(&first, initial_role)).assert_ok();
+    let node_id = id(&second);
     first.secret("pw", b"one");
     let marker = format!("reader-of-{}", second.scratch().name());
-    let there = format!("node.id=={own}");
+    let constraint = format!("node.id=={node_id}");
     let script = format!("{READER} # {marker}");
-    let create = ["service", "create", "--name", "web", "--constraint", &there, "--secret", "pw"];
-    first.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    let create_args = ["service", "create", "--name", "web", "--constraint", &constraint, "--secret", "pw"];
+    first.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     first.logs_with("web", "reads one");
     let tasks = || first.coffer(&["service", "ps", "-q", "web"]).assert_ok();
     let before = tasks();
 
-    first.coffer(&["node", change, &own]).assert_ok();
+    first.coffer(&["node", change, &node_id]).assert_ok();
     wait_until("the node has its new role", || {
         let is_worker = |status: Value| status["ConnectedManager"].is_string();
         status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
     });
-    wait_listed(&first, &own, listed);
+    wait_listed(&first, &node_id, expected_status);
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     let (output, _) = first.logs_with("web", "reads two");
     assert_eq!(output.matches("reads one").count(), 1, "the task's log should be kept: {output}");
     wait_until("the task reports the new version", || {
-        let versions = ["secret", "versions", "--format", "{{.Version}} {{.HeldBy}}", "pw"];
-        first.coffer(&versions).assert_ok().lines().any(|line| line == "2 web")
+        let args = ["secret", "versions", "--format", "{{.Version}} {{.HeldBy}}", "pw"];
+        first.coffer(&args).assert_ok().lines().any(|line| line == "2 web")
     });
     assert_eq!(tasks(), before);
     assert!(!daemon.log().contains("still reading from this manager"), "{}", daemon.log());
@@ -120,19 +120,19 @@ fn any_manager_serves_logs_from_all_nodes() {
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = nodes[3].start();
     join_as_worker(&nodes[3], &nodes[1]);
-    let create = ["service", "create", "--name", "web", "--mode", "global"];
+    let create_args = ["service", "create", "--name", "web", "--mode", "global"];
     let command = ["--", "sh", "-c", "echo from $$; exec sleep 1000"];
-    nodes[0].coffer(&[&create[..], &command].concat()).assert_ok();
+    nodes[0].coffer(&[&create_args[..], &command].concat()).assert_ok();
     for node in &nodes[..3] {
         wait_until("logs from all four tasks arrive", || lines(node, "from ") == 4);
     }
     // Incomplete logs must be reported as incomplete.
     worker.kill();
     for node in &nodes[..3] {
-        let half = node.coffer(&["service", "logs", "web"]);
-        assert_eq!(half.code, Some(1), "{half:?}");
-        let errors = half.stderr.matches("missing because they are unreachable");
-        assert_eq!(errors.count(), 1, "{half:?}");
+        let partial = node.coffer(&["service", "logs", "web"]);
+        assert_eq!(partial.code, Some(1), "{partial:?}");
+        let errors = partial.stderr.matches("missing because they are unreachable");
+        assert_eq!(errors.count(), 1, "{partial:?}");
     }
     drop(daemons.drain(..));
 }
@@ -146,10 +146,10 @@ fn worker_reopens_its_output_connection_within_a_session() {
     let daemon = worker.start();
     join_as_worker(&worker, &first);
     first.secret("pw", b"one");
-    let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
+    let create_args = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let command =
         ["--secret", "pw", "--", "sh", "-c", "cat /run/secrets/pw; echo; exec sleep 1000"];
-    first.coffer(&[&create[..], &command].concat()).assert_ok();
+    first.coffer(&[&create_args[..], &command].concat()).assert_ok();
     let wait_for_output = || {
         wait_until("the worker's logs arrive", || lines(&first, "| one") == 1);
         wait_until("the worker's secret opens arrive", || {
@@ -186,10 +186,10 @@ fn worker_reopens_its_output_connection_within_a_session() {
 fn follower_rejects_a_log_listener() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
-    let at = leader(&nodes.each_ref());
-    let caller = Impostor::of(&nodes[at]).without_forwarding();
+    let leader_index = leader(&nodes.each_ref());
+    let caller = Impostor::of(&nodes[leader_index]).without_forwarding();
     let path = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
-    let response = caller.first_response(&nodes[1 - at], path, Vec::new());
+    let response = caller.first_response(&nodes[1 - leader_index], path, Vec::new());
     assert_eq!(response.unwrap_err().message(), "this manager is not the leader");
 }
 
@@ -200,17 +200,17 @@ fn template_is_rendered_on_the_tasks_node() {
     let [first, worker] = &nodes;
     let manager = first.start_cluster();
     let daemon = worker.start();
-    let own = join_as_worker(worker, first);
+    let node_id = join_as_worker(worker, first);
     first.secret("pw", b"one");
-    let create = ["config", "create", "--template-driver", "golang", "app", "-"];
-    first.coffer_reading(&create, b"{{secret \"pw\"}} at {{.Node.ID}}").assert_ok();
-    let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
-    let show = "while :; do cat /run/configs/app; echo; sleep 0.1; done";
-    let command = ["--secret", "pw", "--config", "app", "--", "sh", "-c", show];
-    first.coffer(&[&create[..], &command].concat()).assert_ok();
-    first.logs_with("web", &format!("one at {own}"));
+    let create_args = ["config", "create", "--template-driver", "golang", "app", "-"];
+    first.coffer_reading(&create_args, b"{{secret \"pw\"}} at {{.Node.ID}}").assert_ok();
+    let create_args = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
+    let script = "while :; do cat /run/configs/app; echo; sleep 0.1; done";
+    let command = ["--secret", "pw", "--config", "app", "--", "sh", "-c", script];
+    first.coffer(&[&create_args[..], &command].concat()).assert_ok();
+    first.logs_with("web", &format!("one at {node_id}"));
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    first.logs_with("web", &format!("two at {own}"));
+    first.logs_with("web", &format!("two at {node_id}"));
     first.coffer(&["service", "rm", "web"]).assert_ok();
     drop((manager, daemon));
 }

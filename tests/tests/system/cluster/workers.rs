@@ -13,13 +13,13 @@ fn session_manager(worker: &Node) -> String {
     status(worker).map_or_else(String::new, |status| text(&status, "ConnectedManager"))
 }
 
-fn join_as_worker(worker: &Node, first: &Node) -> String {
-    let output = join(worker, first, &token(first, "worker")).word();
+fn join_as_worker(worker: &Node, manager: &Node) -> String {
+    let output = join(worker, manager, &token(manager, "worker")).word();
     assert_eq!(output, "This node joined a cluster as a worker.");
     wait_until("the worker has a session", || !session_manager(worker).is_empty());
-    let own = id(worker);
-    wait_listed(first, &own, "Ready");
-    own
+    let worker_id = id(worker);
+    wait_listed(manager, &worker_id, "Ready");
+    worker_id
 }
 
 #[test]
@@ -28,27 +28,27 @@ fn worker_joins_restarts_and_leaves() {
     let [first, worker] = &nodes;
     let _manager = first.start_cluster();
     let daemon = worker.start();
-    let own = join_as_worker(worker, first);
+    let worker_id = join_as_worker(worker, first);
     for args in [&["node", "ls"][..], &["secret", "ls"], &["swarm", "join-token", "worker"]] {
         let run = worker.coffer(args);
         assert!(run.stderr.contains(NO_MANAGER), "{run:?}");
     }
     assert_eq!(worker.coffer(&["status"]).code, Some(0));
-    let already = worker.coffer(&["cluster", "init"]);
-    assert!(already.stderr.contains("already part of a swarm"), "{already:?}");
-    let record = first.coffer(&["node", "inspect", &own]).assert_ok();
+    let init = worker.coffer(&["cluster", "init"]);
+    assert!(init.stderr.contains("already part of a swarm"), "{init:?}");
+    let record = first.coffer(&["node", "inspect", &worker_id]).assert_ok();
     for part in ["\"OS\": \"linux\"", "\"Role\": \"worker\"", "\"IsDockerEngine\": false"] {
         assert!(record.contains(part), "{part}: {record}");
     }
     daemon.stop();
     let _daemon = worker.start();
     wait_until("the worker has a session again", || !session_manager(worker).is_empty());
-    assert_eq!(id(worker), own);
+    assert_eq!(id(worker), worker_id);
     assert_eq!(worker.coffer(&["cluster", "leave"]).word(), "Node left the cluster.");
-    wait_listed(first, &own, "Down");
-    assert_eq!(first.coffer(&["node", "rm", &own]).word(), own);
+    wait_listed(first, &worker_id, "Down");
+    assert_eq!(first.coffer(&["node", "rm", &worker_id]).word(), worker_id);
     assert!(!worker.state_dir().join("cluster").exists());
-    assert_ne!(join_as_worker(worker, first), own, "the node should get a new ID");
+    assert_ne!(join_as_worker(worker, first), worker_id, "the node should get a new ID");
 }
 
 /// Any manager forwards a worker's session to the leader. The session is reestablished when the
@@ -60,18 +60,18 @@ fn a_workers_session_outlives_the_leader() {
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = &nodes[3];
     let _daemon = worker.start();
-    let own = join_as_worker(worker, &nodes[1]);
+    let worker_id = join_as_worker(worker, &nodes[1]);
     let managers = [&nodes[0], &nodes[1], &nodes[2]];
-    let first = leader(&managers);
-    daemons[first].take().expect("the daemon is running").kill();
-    let left = [1, 2].map(|step| managers[(first + step) % 3]);
-    wait_until("a new leader is elected", || leader_of(&left).is_some());
-    for node in &left {
-        node.coffer(&["node", "update", "--availability", "drain", &own]).assert_ok();
-        node.coffer(&["node", "update", "--availability", "active", &own]).assert_ok();
+    let leader_index = leader(&managers);
+    daemons[leader_index].take().expect("the daemon is running").kill();
+    let survivors = [1, 2].map(|step| managers[(leader_index + step) % 3]);
+    wait_until("a new leader is elected", || leader_of(&survivors).is_some());
+    for node in &survivors {
+        node.coffer(&["node", "update", "--availability", "drain", &worker_id]).assert_ok();
+        node.coffer(&["node", "update", "--availability", "active", &worker_id]).assert_ok();
     }
     wait_until("the worker has a session", || !session_manager(worker).is_empty());
-    assert_eq!(listed(left[0], &own), "Ready");
+    assert_eq!(listed(survivors[0], &worker_id), "Ready");
 }
 
 #[test]
@@ -80,23 +80,23 @@ fn promoted_worker_becomes_a_voter() {
     let [first, worker] = &nodes;
     let _manager = first.start_cluster();
     let daemon = worker.start();
-    let own = join_as_worker(worker, first);
+    let worker_id = join_as_worker(worker, first);
     first.secret("kept", b"value");
-    let output = first.coffer(&["node", "promote", &own]).word();
-    assert_eq!(output, format!("Node {own} promoted to a manager in the swarm."));
-    let mut shown = String::new();
+    let output = first.coffer(&["node", "promote", &worker_id]).word();
+    assert_eq!(output, format!("Node {worker_id} promoted to a manager in the swarm."));
+    let mut report = String::new();
     wait_until("the node responds as a manager", || {
-        shown = worker.coffer(&["status"]).stdout;
-        shown.starts_with("Cluster")
+        report = worker.coffer(&["status"]).stdout;
+        report.starts_with("Cluster")
     });
     // Even the first response must be accurate, although the node has only just started to follow
     // the log.
-    assert!(!shown.contains("0 nodes") && !shown.contains("expired"), "{shown}");
+    assert!(!report.contains("0 nodes") && !report.contains("expired"), "{report}");
     wait_until("both managers are voters", || voters(first) == 2);
     wait_until("the promoted node sees two voters", || voters(worker) == 2);
     assert_eq!(worker.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "kept");
     worker.secret("more", b"value");
-    wait_listed(first, &own, "Ready Reachable");
+    wait_listed(first, &worker_id, "Ready Reachable");
     daemon.stop();
     let _daemon: Daemon = worker.start();
     wait_until("the restarted node is a voter again", || voters(worker) == 2);

@@ -21,11 +21,11 @@ fn audit_is_filtered_and_paged_newest_first() {
     as_root(&node, "secret read key-07");
     assert_eq!(node.coffer(&["secret", "rm", "missing"]).code, Some(1));
 
-    let first = "audit?call=Secrets/Create&since=1h";
-    assert!(!assert_shows(&console, first, &["key-51", "key-02"]).contains("key-01"));
-    let body = console.get(first).body;
-    let older = body.split_once("\" rel=\"next\"").unwrap().0.rsplit('"').next().unwrap();
-    let text = assert_shows(&console, &unescape(older), &["key-01", "key-00", "no older"]);
+    let first_page = "audit?call=Secrets/Create&since=1h";
+    assert!(!assert_shows(&console, first_page, &["key-51", "key-02"]).contains("key-01"));
+    let body = console.get(first_page).body;
+    let next_link = body.split_once("\" rel=\"next\"").unwrap().0.rsplit('"').next().unwrap();
+    let text = assert_shows(&console, &unescape(next_link), &["key-01", "key-00", "no older"]);
     assert_eq!(text.matches("root@").count(), 2, "{text}");
 
     for page in ["audit?object=key-07&who=root,ann&node=self", "secret?name=key-07"] {

@@ -20,8 +20,8 @@ fn timeline_orders_visible_certificates_by_expiry() {
     let _daemon = node.start_cluster();
     node.secret("bank-tls", certificate_until(2020).as_bytes());
     node.secret("shop-tls", certificate_until(2200).as_bytes());
-    let files = node.scratch().path("tls");
-    as_root(&node, &format!("cert issue -o {} --ttl 20d --service bank-mail", files.display()));
+    let dir = node.scratch().path("tls");
+    as_root(&node, &format!("cert issue -o {} --ttl 20d --service bank-mail", dir.display()));
     for name in ["bank-a", "bank-b", "bank-c", "shop-web"] {
         as_root(&node, &format!("service create -d --name {name} --cert tls -- sleep 1000"));
     }

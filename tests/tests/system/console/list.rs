@@ -20,9 +20,9 @@ fn fill(node: &Node, names: impl Iterator<Item = String>) {
     Wire::of(node).call("/coffer.v1.Secrets/Create", values.collect()).unwrap();
 }
 
-/// Returns the value of each attribute that `start`, such as `href=`, introduces.
-fn attributes(html: &str, start: &str) -> Vec<String> {
-    html.split(start).skip(1).map(|rest| unescape(rest.split('"').nth(1).unwrap())).collect()
+/// Returns the value of each attribute that `prefix`, such as `href=`, introduces.
+fn attributes(html: &str, prefix: &str) -> Vec<String> {
+    html.split(prefix).skip(1).map(|rest| unescape(rest.split('"').nth(1).unwrap())).collect()
 }
 
 /// Returns the full names of the folders and objects on all pages of a list.
@@ -31,15 +31,15 @@ fn names(console: &Console, path: &str) -> Vec<String> {
     assert_eq!(page.status, 200, "{path}: {}", page.text());
     let links = attributes(&page.body, r#"class="name" href="#);
     assert!(links.len() <= 50, "{path} has {} rows", links.len());
-    let own = links.iter().map(|link| link.split_once('=').unwrap().1.to_owned());
-    let next = attributes(&page.body, r#"rel="next" href="#);
-    own.chain(next.iter().flat_map(|next| names(console, next))).collect()
+    let page_names = links.iter().map(|link| link.split_once('=').unwrap().1.to_owned());
+    let next_links = attributes(&page.body, r#"rel="next" href="#);
+    page_names.chain(next_links.iter().flat_map(|link| names(console, link))).collect()
 }
 
 #[track_caller]
-fn assert_shows(console: &Console, path: &str, wanted: &str) {
+fn assert_shows(console: &Console, path: &str, expected: &str) {
     let text = console.get(path).text();
-    assert!(text.contains(wanted), "{path} lacks {wanted:?}: {text}");
+    assert!(text.contains(expected), "{path} lacks {expected:?}: {text}");
 }
 
 #[test]
@@ -50,11 +50,11 @@ fn pages_list_every_entry_exactly_once() {
     assert_shows(&console, "secrets", "No secrets yet");
     assert_shows(&console, "configs", "No configs yet");
     let series = |pattern: &str| -> Vec<_> {
-        (100..160).map(|at| pattern.replace('#', &at.to_string())).collect()
+        (100..160).map(|n| pattern.replace('#', &n.to_string())).collect()
     };
     fill(&node, ["A#", "f#/one", "f#/two", "z/#", "z/#/x"].into_iter().flat_map(series));
-    let top = [series("f#/"), vec!["z/".to_owned()], series("A#")].concat();
-    assert_eq!(names(&console, "secrets"), top);
+    let top_level = [series("f#/"), vec!["z/".to_owned()], series("A#")].concat();
+    assert_eq!(names(&console, "secrets"), top_level);
     let mut mixed = names(&console, "secrets?folder=z");
     mixed.sort_by_key(String::len);
     assert_eq!(mixed, [series("z/#"), series("z/#/")].concat());
@@ -84,7 +84,7 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     as_root(leader, "access grant ann developer prod/shop/* --yes");
     let root = Console::start(follower);
     let tenant = Console::run(ann.coffer_command("console"));
-    for (path, all, own) in [
+    for (path, root_names, tenant_names) in [
         ("secrets", "bank/ prod/ session token", "prod/"),
         ("secrets?folder=prod/", "prod/bank/ prod/shop/ prod/%C3%84rger", "prod/shop/"),
         ("secrets?folder=bank/", "bank/db", ""),
@@ -98,15 +98,15 @@ fn folders_and_searches_respect_rights_through_a_follower() {
         ("configs?q=SITE", "etc/site", ""),
         ("configs?q=contents", "", ""),
     ] {
-        assert_eq!([&root, &tenant].map(|one| names(one, path).join(" ")), [all, own], "{path}");
+        assert_eq!([&root, &tenant].map(|console| names(console, path).join(" ")), [root_names, tenant_names], "{path}");
     }
     for cell in ["token Team=Red a=1 b +1 more 1 ", "Soon in 3 days", "in 7 days"] {
         assert_shows(&root, "secrets", cell);
     }
     assert_eq!(as_root(follower, "secret ls -f search=RED --format {{.Name}}"), "token");
     for (is_brief, has_value) in [(0, true), (1, false)] {
-        let listed = Wire::of(follower).call("/coffer.v1.Configs/List", number(371, is_brief));
-        assert_eq!(String::from_utf8_lossy(&listed.unwrap()).contains("contents"), has_value);
+        let response = Wire::of(follower).call("/coffer.v1.Configs/List", number(371, is_brief));
+        assert_eq!(String::from_utf8_lossy(&response.unwrap()).contains("contents"), has_value);
     }
 
     as_root(leader, "secret rm session");
@@ -130,11 +130,11 @@ fn undelete_restores_the_chosen_secret_once() {
         as_root(&node, &format!("secret rm {name}"));
         id
     });
-    let offered = attributes(&console.get("deleted?q=DB").body, r#"name="id" value="#);
-    assert_eq!(offered, [older.as_str(), newer.as_str()]);
+    let ids = attributes(&console.get("deleted?q=DB").body, r#"name="id" value="#);
+    assert_eq!(ids, [older.as_str(), newer.as_str()]);
     for _ in 0..2 {
-        let done = console.post("undelete", &[("id", &older)]);
-        assert_eq!((done.status, done.header("location")), (303, Some("secret?name=db")));
+        let response = console.post("undelete", &[("id", &older)]);
+        assert_eq!((response.status, response.header("location")), (303, Some("secret?name=db")));
     }
     let refused = console.post("undelete", &[("id", &newer)]).text();
     assert!(refused.contains("Name in use") && refused.contains("coffer secret mv"), "{refused}");

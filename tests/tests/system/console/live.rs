@@ -64,8 +64,8 @@ fn overview_updates_within_rights_without_polling() {
         as_root(&node, "audit tail -n 1000").to_lowercase().matches("monitor").count() == 3
     });
 
-    let files = node.scratch().path("issued");
-    as_root(&node, &format!("cert issue -o {} --ttl 20d --service bank-mail", files.display()));
+    let dir = node.scratch().path("issued");
+    as_root(&node, &format!("cert issue -o {} --ttl 20d --service bank-mail", dir.display()));
     assert!(root.get("overview").text().contains("Certificate issued by hand in 20 days bank-7"));
     let page = tenant.get("overview").text();
     assert!(page.contains("Permission needed") && page.contains("shop-key"), "{page}");

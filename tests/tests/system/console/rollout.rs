@@ -21,24 +21,24 @@ pub(super) fn wait_shown(console: &Console, page: &str, texts: &[&str]) -> Strin
     let mut body = String::new();
     coffer_tests::wait::wait_until_none("texts are missing from the page", || {
         let response = console.get(page);
-        let shown = response.text();
+        let page_text = response.text();
         body = response.body;
-        let missing = texts.iter().find(|text| !shown.contains(**text));
-        missing.map(|text| (text, shown)).into_iter().collect()
+        let missing = texts.iter().find(|text| !page_text.contains(**text));
+        missing.map(|text| (text, page_text)).into_iter().collect()
     });
     body
 }
 
 /// Creates a service whose tasks exit once the secret is `bad`.
 fn serve(node: &Node, name: &str, flags: &str) {
-    let create = format!("service create -d --name {name} --update-monitor 1h {flags} -- sh -c");
+    let create_command = format!("service create -d --name {name} --update-monitor 1h {flags} -- sh -c");
     let script = "while ! grep -qs bad /run/secrets/shop-db; do sleep 0.3; done; exit 7";
-    node.coffer(&[&words(&create)[..], &[script]].concat()).assert_ok();
+    node.coffer(&[&words(&create_command)[..], &[script]].concat()).assert_ok();
 }
 
 fn rotate(node: &Node, value: &str) {
-    let rotate = words("secret rotate --activate=false shop-db -");
-    node.coffer_reading(&rotate, value.as_bytes()).succeeded();
+    let args = words("secret rotate --activate=false shop-db -");
+    node.coffer_reading(&args, value.as_bytes()).succeeded();
 }
 
 #[test]
@@ -46,39 +46,39 @@ fn rotate(node: &Node, value: &str) {
 fn panel_follows_canaries_pins_and_lost_nodes() {
     let [node, worker] = cluster::nodes();
     let _daemon = node.start_cluster();
-    let far = worker.start();
+    let worker_daemon = worker.start();
     node.secret("shop-db", b"one");
     let console = Console::start(&node);
     wait_shown(&console, PAGE, &["No task holds it"]);
     serve(&node, "web", "--replicas 2 --secret shop-db --restart-delay 1h");
     serve(&node, "old", "--secret shop-db --secret-update pinned");
-    let mut live = console.stream(FEED);
-    live.wait_for("3 of 3 tasks have version 1 Complete");
+    let mut stream = console.stream(FEED);
+    stream.wait_for("3 of 3 tasks have version 1 Complete");
 
     rotate(&node, "two");
     node.coffer(&words("secret activate -d --canary 1 shop-db")).succeeded();
-    let panel = live.wait_for("1 of 3 tasks has version 2 Canary running");
+    let panel = stream.wait_for("1 of 3 tasks has version 2 Canary running");
     assert_eq!(panel.matches("<li class=\"info reached canary\"").count(), 1, "{panel}");
     assert!(panel.contains("Waiting for the canary") && !panel.contains("lagging"), "{panel}");
     node.coffer(&words("secret activate shop-db@2")).succeeded();
-    let panel = live.wait_for("2 of 3 tasks have version 2 Complete 1 pinned");
+    let panel = stream.wait_for("2 of 3 tasks have version 2 Complete 1 pinned");
     assert!(panel.contains("it is pinned to version 1"), "{panel}");
 
     rotate(&node, "bad");
     node.coffer(&words("secret activate -d --canary 1 shop-db")).succeeded();
-    let panel = live.wait_for("The canary of version 3 failed");
+    let panel = stream.wait_for("The canary of version 3 failed");
     assert!(panel.contains("task web.1 on ") && panel.contains("1 not running"), "{panel}");
 
     cluster::add_worker(&worker, &node);
     serve(&node, "far", "--secret shop-db --constraint node.role==worker");
-    live.wait_for("2 of 4 tasks have version 2 Tasks missing");
-    far.kill();
-    let panel = live.wait_for("its node is down");
+    stream.wait_for("2 of 4 tasks have version 2 Tasks missing");
+    worker_daemon.kill();
+    let panel = stream.wait_for("its node is down");
     assert!(panel.contains("Needs attention") && panel.contains("may be incomplete"), "{panel}");
 
     node.coffer(&words("secret update shop-db --rotate-every 30d")).succeeded();
     node.coffer(&words("secret rotate --generate shop-db")).succeeded();
-    live.wait_for("The scheduled rotation is waiting to create the next version service old is");
+    stream.wait_for("The scheduled rotation is waiting to create the next version service old is");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn stream_hides_other_teams_and_ends_on_revocation() {
         let rollout = decode(&changes.message().unwrap().unwrap());
         (rollout.tally?.reached == 3).then_some(rollout)
     });
-    let groups = rollout.groups.iter().map(|one| (one.name.as_str(), one.recipients.len()));
+    let groups = rollout.groups.iter().map(|group| (group.name.as_str(), group.recipients.len()));
     assert_eq!(groups.collect::<Vec<_>>(), [("shop-web", 1), ("", 2)]);
     let records = wait_for("the call appears in the audit log", || {
         let calls = as_root(&node, "audit tail --format {{.Call}}");
@@ -112,8 +112,8 @@ fn stream_hides_other_teams_and_ends_on_revocation() {
     assert!(wire.stream(WATCH, field(1, b"bank-db")).is_err());
 
     as_root(&node, "access revoke dev developer shop-*");
-    let ended = wait_for("the stream fails", || changes.message().err());
-    assert_eq!(ended.code(), Code::PermissionDenied);
+    let error = wait_for("the stream fails", || changes.message().err());
+    assert_eq!(error.code(), Code::PermissionDenied);
 }
 
 /// Decodes a message, which must contain neither a value nor another team's name.

@@ -37,9 +37,9 @@ fn second_client_using_a_link_stops_the_console() {
 
         let first = console.open(&link, "Sec-Fetch-Site: cross-site\r\n");
         assert!(first.body.contains(&format!("0; url={}overview", console.base)), "{first:?}");
-        let again = console.open(&link, &format!("Cookie: {}\r\n", first.cookies()[1]));
-        assert!(again.text().contains("already used") && again.cookies().is_empty(), "{again:?}");
-        assert!(!format!("{again:?}").contains(&console.base));
+        let second = console.open(&link, &format!("Cookie: {}\r\n", first.cookies()[1]));
+        assert!(second.text().contains("already used") && second.cookies().is_empty(), "{second:?}");
+        assert!(!format!("{second:?}").contains(&console.base));
         assert_eq!(console.get("overview").status, 200);
 
         assert!(console.open(&link, "").text().contains("The console has stopped"));
@@ -86,18 +86,18 @@ fn console_refuses_forms_from_other_origins() {
     with_console(|node, console| {
         node.secret("db", b"hunter2");
         let post = |origins: &[&str]| {
-            let origins: String = origins.iter().map(|one| format!("Origin: {one}\r\n")).collect();
+            let origins: String = origins.iter().map(|origin| format!("Origin: {origin}\r\n")).collect();
             let line = format!("POST {}reveal", console.base);
             let form = "kind=secret&name=db&version=1";
             console.send(&line, &(console.headers() + &origins), form)
         };
-        let own = format!("http://{}", console.addr);
-        let longer = format!("{own}0");
-        for origins in [&[][..], &["null"], &["http://127.0.0.1:1"], &[&longer], &[&own, "null"]] {
+        let origin = format!("http://{}", console.addr);
+        let lookalike = format!("{origin}0");
+        for origins in [&[][..], &["null"], &["http://127.0.0.1:1"], &[&lookalike], &[&origin, "null"]] {
             assert_eq!(post(origins).status, 403, "{origins:?}");
         }
         assert!(!console.get("reveal?kind=secret&name=db&version=1").body.contains("hunter2"));
-        assert!(post(&[&own]).body.contains("hunter2"));
+        assert!(post(&[&origin]).body.contains("hunter2"));
     });
 }
 
@@ -105,8 +105,8 @@ fn console_refuses_forms_from_other_origins() {
 fn console_refuses_other_host_names() {
     with_console(|_, console| {
         let Console { addr, base, cookie, .. } = &console;
-        let named = |name| addr.replace("127.0.0.1", name);
-        for host in [named("evil.example"), named("localhost"), "127.0.0.1".to_owned()] {
+        let host_with = |name| addr.replace("127.0.0.1", name);
+        for host in [host_with("evil.example"), host_with("localhost"), "127.0.0.1".to_owned()] {
             let headers = format!("Host: {host}\r\nOrigin: http://{host}\r\nCookie: {cookie}\r\n");
             for line in [format!("GET {base}overview"), format!("POST {base}reveal")] {
                 let response = console.send(&line, &headers, "");
@@ -161,16 +161,16 @@ fn idle_connections_cannot_starve_the_console() {
         let mut stream = console.stream("live-value?kind=secret&name=db");
         stream.wait_for("rollout");
         let connect = |_| {
-            let mut idle = TcpStream::connect(&console.addr).unwrap();
-            idle.write_all(b"GET / HT").unwrap();
-            idle
+            let mut connection = TcpStream::connect(&console.addr).unwrap();
+            connection.write_all(b"GET / HT").unwrap();
+            connection
         };
         let mut flood: Vec<_> = (0..300).map(connect).collect();
         assert_eq!(console.get("overview").status, 200);
         // The limit has closed the oldest connection, but not the browser's stream.
         flood[0].set_nonblocking(true).unwrap();
-        let read = flood[0].read(&mut [0]).map_err(|error| error.kind());
-        assert_ne!(read, Err(std::io::ErrorKind::WouldBlock));
+        let read_result = flood[0].read(&mut [0]).map_err(|error| error.kind());
+        assert_ne!(read_result, Err(std::io::ErrorKind::WouldBlock));
         node.service("after-the-flood", &["db"], "sleep 600");
         stream.wait_for("after-the-flood");
         // The timeout closes the others.
@@ -193,11 +193,11 @@ fn console_opens_a_browser_and_protects_its_memory() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let browser = node.scratch().path("browser");
-    let opened = node.scratch().path("opened");
-    fs::write(&browser, format!("#!/bin/sh\necho $1 >>{}\n", opened.display())).unwrap();
-    fs::write(&opened, "").unwrap();
+    let links_file = node.scratch().path("opened");
+    fs::write(&browser, format!("#!/bin/sh\necho $1 >>{}\n", links_file.display())).unwrap();
+    fs::write(&links_file, "").unwrap();
     for (path, mode) in
-        [(&browser, 0o755), (&opened, 0o666), (&node.run_dir(), 0o711), (&node.socket(), 0o666)]
+        [(&browser, 0o755), (&links_file, 0o666), (&node.run_dir(), 0o711), (&node.socket(), 0o666)]
     {
         fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     }
@@ -216,8 +216,8 @@ fn console_opens_a_browser_and_protects_its_memory() {
         start(65_534, ":0", &["console", "--no-browser"]),
     );
     let console = start(65_534, ":0", &["console"]);
-    let read = || fs::read_to_string(&opened).ok().filter(|links| links.contains(&console.addr));
-    let links = wait_for("the browser's link", read);
+    let read_links = || fs::read_to_string(&links_file).ok().filter(|links| links.contains(&console.addr));
+    let links = wait_for("the browser's link", read_links);
     assert_eq!(links.lines().count(), 1, "{links}");
     assert_eq!(console.open(links.trim(), "").status, 303);
     // The kernel makes root the owner of the `/proc` files of a process that cannot be dumped or

@@ -11,8 +11,8 @@ fn surplus_tasks_show_as_stopping() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    let create = words("service create -d --name web --stop-grace-period 10m -- sh -c");
-    node.coffer(&[&create[..], &["trap '' TERM; echo up; exec sleep 999"]].concat()).assert_ok();
+    let create_args = words("service create -d --name web --stop-grace-period 10m -- sh -c");
+    node.coffer(&[&create_args[..], &["trap '' TERM; echo up; exec sleep 999"]].concat()).assert_ok();
     node.logs_with("web", "up");
     wait_shown(&console, "services", &["web Running"]);
     as_root(&node, "service scale -d web=0");
@@ -43,9 +43,9 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
     wait_shown(&console, "secret?name=pw", &["2 of 2 holders have version 1"]);
     let page = wait_shown(&console, "service?name=web", &["pw v1", "@current"]);
 
-    let mut live = console.stream("live-service?name=web");
-    live.wait_for("pw v1");
+    let mut stream = console.stream("live-service?name=web");
+    stream.wait_for("pw v1");
     node.coffer_reading(&words("secret rotate pw -"), b"next").succeeded();
-    live.wait_for("pw v2");
-    assert!(!page.contains("tell-tale") && !live.received.contains("tell-tale"));
+    stream.wait_for("pw v2");
+    assert!(!page.contains("tell-tale") && !stream.received.contains("tell-tale"));
 }

@@ -10,20 +10,20 @@ use crate::access::people::{Person, serving_nodes};
 type Fields<'a> = [(&'a str, &'a str)];
 
 /// Posts a form as a browser does: with the hidden fields of the page that shows it.
-fn submit(console: &Console, page: &Response, action: &str, typed: &Fields) -> Response {
+fn submit(console: &Console, page: &Response, action: &str, fields: &Fields) -> Response {
     let form = page.body.split(&format!("action=\"{action}\"")).nth(1).expect(&page.body);
     let inputs = form.split_once("</form>").unwrap().0.split("type=\"hidden\" name=\"").skip(1);
     let hidden = inputs.map(|input| input.split_once("\">").unwrap().0);
     let hidden = hidden.map(|input| input.split_once("\" value=\"").unwrap());
-    console.post(action, &hidden.chain(typed.iter().copied()).collect::<Vec<_>>())
+    console.post(action, &hidden.chain(fields.iter().copied()).collect::<Vec<_>>())
 }
 
 /// Opens a form and submits it twice. Both requests must succeed.
 #[track_caller]
-fn double_click(console: &Console, address: &str, action: &str, typed: &Fields) {
+fn double_click(console: &Console, address: &str, action: &str, fields: &Fields) {
     let page = console.get(address);
     for _ in 0..2 {
-        let response = submit(console, &page, action, typed);
+        let response = submit(console, &page, action, fields);
         assert_eq!(response.status, 303, "{}", response.text());
     }
 }
@@ -57,8 +57,8 @@ fn forms_create_rotate_and_roll_back_once() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    let new = [("name", "db"), ("value", "one\r\n"), ("labels", "a=b\r\nc=d"), ("expires", "90d")];
-    double_click(&console, "new?kind=secret", "new", &new);
+    let fields = [("name", "db"), ("value", "one\r\n"), ("labels", "a=b\r\nc=d"), ("expires", "90d")];
+    double_click(&console, "new?kind=secret", "new", &fields);
     assert_eq!(run(&node, "secret read db"), "one");
     assert_shows(&console.get("secret?name=db"), 200, &["a=b c=d", "Expiry in 90 days", "3 bytes"]);
     assert_eq!(rollback_link(&console), None);
@@ -91,9 +91,9 @@ fn forms_create_rotate_and_roll_back_once() {
 fn actions_work_through_a_follower() {
     let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
-    let at = cluster::leader(&nodes.each_ref());
-    let leader = &nodes[at];
-    let console = Console::start(&nodes[1 - at]);
+    let leader_index = cluster::leader(&nodes.each_ref());
+    let leader = &nodes[leader_index];
+    let console = Console::start(&nodes[1 - leader_index]);
     double_click(&console, "new?kind=secret", "new", &[("name", "db"), ("value", "one")]);
     double_click(&console, "rotate?kind=secret&name=db", "rotate", &[("value", "two")]);
     assert_eq!(run(leader, "secret read db"), "two");
@@ -111,18 +111,18 @@ fn refused_forms_keep_fields_and_omit_the_value() {
     let object = [("name", "shop/db"), ("source", "json"), ("value", r#"{"a":"1","b":"2"}"#)];
     double_click(&console, "new?kind=secret", "new", &object);
     let form = "rotate?kind=secret&name=shop/db";
-    let old = console.get(form);
-    assert_eq!(submit(&console, &old, "rotate", &[("field", "a"), ("value", "hush")]).status, 303);
-    let fresh = console.get(form);
-    let new = console.get("new?kind=secret");
+    let stale_form = console.get(form);
+    assert_eq!(submit(&console, &stale_form, "rotate", &[("field", "a"), ("value", "hush")]).status, 303);
+    let fresh_form = console.get(form);
+    let new_form = console.get("new?kind=secret");
     let refusals: [(_, _, &Fields, _, _); 7] = [
-        (&old, "rotate", &[("field", "b")], 409, "changed after you opened"),
-        (&fresh, "rotate", &[], 400, "Name the field"),
-        (&fresh, "rotate", &[("field", "a")], 409, "already has this value"),
-        (&fresh, "rotate", &[("source", "json")], 400, "not a valid JSON object"),
-        (&new, "new", &[("name", "x"), ("source", "generate")], 400, "would be ignored"),
-        (&new, "new", &[("name", "x"), ("expires", "later")], 400, "Enter an expiry"),
-        (&new, "new", &[("name", "shop/db")], 409, "shop/db"),
+        (&stale_form, "rotate", &[("field", "b")], 409, "changed after you opened"),
+        (&fresh_form, "rotate", &[], 400, "Name the field"),
+        (&fresh_form, "rotate", &[("field", "a")], 409, "already has this value"),
+        (&fresh_form, "rotate", &[("source", "json")], 400, "not a valid JSON object"),
+        (&new_form, "new", &[("name", "x"), ("source", "generate")], 400, "would be ignored"),
+        (&new_form, "new", &[("name", "x"), ("expires", "later")], 400, "Enter an expiry"),
+        (&new_form, "new", &[("name", "shop/db")], 409, "shop/db"),
     ];
     for (page, action, fields, status, message) in refusals {
         let response = submit(&console, page, action, &[fields, &[("value", "hush")]].concat());
@@ -132,8 +132,8 @@ fn refused_forms_keep_fields_and_omit_the_value() {
             "{message}"
         );
     }
-    let huge = [("name", "x"), ("source", "generate"), ("length", "99999999999")];
-    assert_shows(&submit(&console, &new, "new", &huge), 400, &["from 8 to 1024"]);
+    let too_long = [("name", "x"), ("source", "generate"), ("length", "99999999999")];
+    assert_shows(&submit(&console, &new_form, "new", &too_long), 400, &["from 8 to 1024"]);
     double_click(&console, form, "rotate", &[("source", "json"), ("value", r#"{"c":3}"#)]);
     assert_eq!(run(&node, "secret read shop/db").trim(), r#"{"a":"hush","b":"2","c":3}"#);
 
@@ -206,20 +206,20 @@ fn only_an_audited_post_returns_values() {
     node.coffer_reading(&["secret", "create", "--json", "o", "-"], br#"{"k":"hush"}"#).assert_ok();
     node.coffer_reading(&["config", "create", "conf", "-"], b"hush").assert_ok();
     assert_eq!(console.get("reveal?kind=secret&name=db").status, 405);
-    for (address, shown) in [
+    for (address, expected) in [
         ("version?kind=secret&name=db&version=1", "<code>\n&#60;b&#62;hush&#13;\n</code>"),
         ("secret?name=db", "<code>AP8=</code>"),
         ("secret?name=o", "<code>hush</code>"),
         ("config?name=conf", "<code>hush</code>"),
     ] {
         let page = console.get(address);
-        assert!(!page.body.contains("hush") && !page.body.contains(shown), "{address}");
+        assert!(!page.body.contains("hush") && !page.body.contains(expected), "{address}");
         let revealed = submit(&console, &page, "reveal", &[]);
-        assert!(revealed.body.contains(shown), "{address}: {}", revealed.body);
+        assert!(revealed.body.contains(expected), "{address}: {}", revealed.body);
         assert!(revealed.header("refresh").unwrap().starts_with("30; url="));
     }
-    let whole = console.post("reveal", &[("kind", "secret"), ("name", "o"), ("whole", "true")]);
-    assert_shows(&whole, 200, &[r#"{"k":"hush"}"#]);
+    let response = console.post("reveal", &[("kind", "secret"), ("name", "o"), ("whole", "true")]);
+    assert_shows(&response, 200, &[r#"{"k":"hush"}"#]);
     wait_until("the read is audited", || {
         run(&node, "audit tail --object db").contains("Secrets/Read")
     });

@@ -12,14 +12,14 @@ fn tasks_are_listed_until_they_have_drained() {
     let [manager, worker] = cluster::nodes();
     let daemon = manager.start_cluster();
     let _worker = worker.start();
-    let node = cluster::add_worker(&worker, &manager);
+    let node_id = cluster::add_worker(&worker, &manager);
     let admin = consul_api::enable(&manager);
-    let create = "service create -d --constraint node.role==worker --name";
+    let create_command = "service create -d --constraint node.role==worker --name";
     let labels = "--label consul.port=8080 --label consul.drain=20s --label blue";
-    as_root(&manager, &format!("{create} web {labels} -- sleep 600"));
-    as_root(&manager, &format!("{create} unlisted -- sleep 600"));
+    as_root(&manager, &format!("{create_command} web {labels} -- sleep 600"));
+    as_root(&manager, &format!("{create_command} unlisted -- sleep 600"));
     for label in ["consul.port", "consul.drain"] {
-        let run = manager.coffer(&words(&format!("{create} bad --label {label}=x -- true")));
+        let run = manager.coffer(&words(&format!("{create_command} bad --label {label}=x -- true")));
         assert!(run.stderr.contains(&format!("invalid label {label}")), "{run:?}");
     }
     let entry = wait_for("the task passes", || {
@@ -32,12 +32,12 @@ fn tasks_are_listed_until_they_have_drained() {
     assert_eq!(admin.get("catalog/services").expect(200), json!({"web": tags}));
     assert_eq!(admin.get("catalog/service/web?tag=green").expect(200), json!([]));
     assert_eq!(admin.get("catalog/nodes").expect(200).as_array().unwrap().len(), 2);
-    let on_node = admin.get(&format!("catalog/node/{node}")).expect(200);
-    assert_eq!(&on_node["Services"][service["ID"].as_str().unwrap()], service);
-    assert_eq!(admin.get(&format!("health/node/{node}")).expect(200), entry["Checks"]);
+    let node_entry = admin.get(&format!("catalog/node/{node_id}")).expect(200);
+    assert_eq!(&node_entry["Services"][service["ID"].as_str().unwrap()], service);
+    assert_eq!(admin.get(&format!("health/node/{node_id}")).expect(200), entry["Checks"]);
     let checks = admin.get("health/state/any");
     assert_eq!(checks.json[0]["ModifyIndex"], checks.index());
-    check_rights(&manager, &node);
+    check_rights(&manager, &node_id);
 
     let before = admin.get("health/service/web");
     daemon.stop();
@@ -49,11 +49,11 @@ fn tasks_are_listed_until_they_have_drained() {
     check_drain(&manager, &admin);
 }
 
-fn check_rights(manager: &Node, node: &str) {
+fn check_rights(manager: &Node, node_id: &str) {
     let tenant = consul_api::with_role(manager, "shop", "auditor", "shop-*");
     assert_eq!(tenant.get("catalog/services").expect(200), json!({}));
     tenant.get("health/service/web").failed(403, "Permission denied");
-    for path in ["health/state/any", &format!("catalog/node/{node}")] {
+    for path in ["health/state/any", &format!("catalog/node/{node_id}")] {
         assert!(!tenant.get(path).expect(200).to_string().contains("\"web\""), "{path}");
     }
     let before = tenant.get("catalog/services").index();

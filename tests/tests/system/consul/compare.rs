@@ -58,9 +58,9 @@ impl Server {
 
     fn normalize(&mut self, value: &mut Value) {
         match value {
-            Value::Array(items) => {
-                items.retain(|item| item["CheckID"] != "serfHealth");
-                items.iter_mut().for_each(|item| self.normalize(item));
+            Value::Array(elements) => {
+                elements.retain(|element| element["CheckID"] != "serfHealth");
+                elements.iter_mut().for_each(|element| self.normalize(element));
             }
             Value::Object(fields) if fields.contains_key("Key") => {
                 for name in ["CreateIndex", "ModifyIndex"] {
@@ -73,9 +73,9 @@ impl Server {
                 fields.remove("consul-network-segment");
                 fields.retain(|name, _| !OMITTED.split(' ').any(|omitted| omitted == name));
                 let is_on_node = fields.get("Node").is_some_and(Value::is_string);
-                let names_node =
+                let is_node_field =
                     |name: &str| is_on_node && ["ID", "Node", "Address"].contains(&name);
-                for (_, field) in fields.iter_mut().filter(|(name, _)| names_node(name)) {
+                for (_, field) in fields.iter_mut().filter(|(name, _)| is_node_field(name)) {
                     *field = field.is_string().into();
                 }
                 for field in fields.values_mut() {
@@ -87,7 +87,7 @@ impl Server {
     }
 
     fn position(&mut self, index: &Value) -> usize {
-        self.key_indexes.iter().position(|seen| seen == index).unwrap_or_else(|| {
+        self.key_indexes.iter().position(|existing| existing == index).unwrap_or_else(|| {
             self.key_indexes.push(index.clone());
             self.key_indexes.len() - 1
         })
@@ -141,9 +141,9 @@ fn responses_match_those_of_a_real_consul() {
     let mut differences = Vec::new();
     for line in lines.chain([too_large.as_str()]) {
         let expected = consul.run(line);
-        let found = coffer.run(line);
-        if expected != found {
-            differences.push(format!("{line:.100}\n  Consul: {expected}\n  Coffer: {found}"));
+        let actual = coffer.run(line);
+        if expected != actual {
+            differences.push(format!("{line:.100}\n  Consul: {expected}\n  Coffer: {actual}"));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));

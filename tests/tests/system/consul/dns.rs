@@ -34,8 +34,8 @@ impl<'a> Dig<'a> {
 
     #[track_caller]
     fn expect(&self, args: &str, parts: &[&str]) {
-        let printed = self.ask(args);
-        assert!(parts.iter().all(|part| printed.contains(part)), "expected {parts:?}: {printed}");
+        let output = self.ask(args);
+        assert!(parts.iter().all(|part| output.contains(part)), "expected {parts:?}: {output}");
     }
 }
 
@@ -94,10 +94,10 @@ fn dns_serves_only_its_zone_within_limits() {
 }
 
 fn check_records(dig: &Dig<'_>) {
-    let four = "7f000001.addr.dc1.consul.";
-    let six = "20010db8000000000000000000000001";
-    let address = format!("{four} 0 IN A 127.0.0.1");
-    let [first, second] = [81, 82].map(|port| format!("0 IN SRV 1 1 {port} {four}"));
+    let v4_name = "7f000001.addr.dc1.consul.";
+    let v6_hex = "20010db8000000000000000000000001";
+    let address = format!("{v4_name} 0 IN A 127.0.0.1");
+    let [first, second] = [81, 82].map(|port| format!("0 IN SRV 1 1 {port} {v4_name}"));
     dig.expect(
         "wEB.Service.consul",
         &["qr aa rd;", "ANSWER: 1,", "wEB.Service.consul. 0 IN A 127"],
@@ -105,12 +105,12 @@ fn check_records(dig: &Dig<'_>) {
     dig.expect("+tcp web.service.dc1.consul SRV", &["ANSWER: 2,", &first, &second, &address]);
     dig.expect("_web._tcp.service.consul SRV", &["ANSWER: 2,", &first, &second, &address]);
     dig.expect("v1.2.web.service.consul SRV", &["ANSWER: 1,", &first]);
-    dig.expect(four, &[&address]);
+    dig.expect(v4_name, &[&address]);
     dig.expect("six.service.consul AAAA", &["0 IN AAAA 2001:db8::1"]);
-    dig.expect("six.service.consul SRV", &[six, "0 IN AAAA 2001:db8::1"]);
-    dig.expect(&format!("{six}.addr.dc1.consul AAAA"), &["0 IN AAAA 2001:db8::1"]);
-    let node = format!("+short {}.node.consul", coffer_os::hostname());
-    assert_eq!(dig.ask(&node), dig.server.ip().to_string());
+    dig.expect("six.service.consul SRV", &[v6_hex, "0 IN AAAA 2001:db8::1"]);
+    dig.expect(&format!("{v6_hex}.addr.dc1.consul AAAA"), &["0 IN AAAA 2001:db8::1"]);
+    let node_query = format!("+short {}.node.consul", coffer_os::hostname());
+    assert_eq!(dig.ask(&node_query), dig.server.ip().to_string());
 }
 
 fn check_missing_names(dig: &Dig<'_>) {
@@ -148,20 +148,20 @@ fn check_haproxy(node: &Node, client: &Client, dig: &Dig<'_>) {
     let mut command = Command::new("haproxy");
     command.arg("-f").arg(node.scratch().file("haproxy.cfg", config.as_bytes()));
     let _haproxy = Haproxy(command.env("PATH", dig.path).stderr(Stdio::null()).spawn().unwrap());
-    let ports = || -> Option<BTreeSet<u16>> {
+    let active_ports = || -> Option<BTreeSet<u16>> {
         let mut stream = UnixStream::connect(&socket).ok()?;
         stream.write_all(b"show servers state web\n").ok()?;
         let text = std::io::read_to_string(stream).ok()?;
         let rows = text.lines().map(|line| line.split(' ').collect::<Vec<_>>());
         // State 2 means that HAProxy sends requests to the server.
-        let up = rows.filter(|row| row.get(4..6) == Some(&["127.0.0.1", "2"]));
-        up.map(|row| row[18].parse().ok()).collect()
+        let active = rows.filter(|row| row.get(4..6) == Some(&["127.0.0.1", "2"]));
+        active.map(|row| row[18].parse().ok()).collect()
     };
-    wait_until("HAProxy uses the healthy instances", || ports() == Some([81, 82].into()));
+    wait_until("HAProxy uses the healthy instances", || active_ports() == Some([81, 82].into()));
     for change in ["fail/service:Web-82", "pass/service:Web-83"] {
         assert_eq!(client.put(&format!("agent/check/{change}"), "").status, 200);
     }
-    wait_until("HAProxy follows the checks", || ports() == Some([81, 83].into()));
+    wait_until("HAProxy follows the checks", || active_ports() == Some([81, 83].into()));
 }
 
 fn check_hostile_clients(node: &Node, dig: &Dig<'_>) {
@@ -179,11 +179,11 @@ fn check_hostile_clients(node: &Node, dig: &Dig<'_>) {
 
     let flood = UdpSocket::bind("127.0.0.1:0").unwrap();
     std::thread::scope(|scope| {
-        let others = scope.spawn(|| {
+        let other_clients = scope.spawn(|| {
             node.secret("during-flood", b"value");
             dig.expect("+tcp web.service.consul", &["ANSWER: 1,"]);
         });
-        while !others.is_finished() {
+        while !other_clients.is_finished() {
             flood.send_to(QUERY, dig.server).unwrap();
         }
     });
@@ -199,10 +199,10 @@ fn check_address_changes(node: &Node, dig: &Dig<'_>) {
     UdpSocket::bind(dig.server).expect("the previous port should be closed");
     drop(occupied);
     // By default the kernel would respond from 127.0.0.1, which `dig` would ignore.
-    let moved = Dig { server: (ip(node), wildcard.port()).into(), ..*dig };
-    wait_until("the new port responds", || moved.ask("consul SOA").contains("ANSWER: 1,"));
+    let moved_dig = Dig { server: (ip(node), wildcard.port()).into(), ..*dig };
+    wait_until("the new port responds", || moved_dig.ask("consul SOA").contains("ANSWER: 1,"));
     coffer(node, "cluster update --dns-addr none");
-    wait_until("the port closes", || TcpStream::connect(moved.server).is_err());
+    wait_until("the port closes", || TcpStream::connect(moved_dig.server).is_err());
 }
 
 #[test]
@@ -216,8 +216,8 @@ fn dns_lists_tasks_without_a_majority() {
     coffer(&nodes[0], &format!("service create -d {service}"));
     let dig = Dig::at(&nodes[1], &path);
     let lists_both = || {
-        let printed = dig.ask("web.service.consul");
-        nodes.iter().all(|node| printed.contains(&format!("0 IN A {} ", ip(node))))
+        let output = dig.ask("web.service.consul");
+        nodes.iter().all(|node| output.contains(&format!("0 IN A {} ", ip(node))))
     };
     wait_until("the follower lists both tasks", lists_both);
     dig.expect("consul.port=80.web.service.consul", &["ANSWER: 2,"]);

@@ -43,20 +43,20 @@ fn consul_keys_are_configs_with_indexes() {
     folder_key_does_not_hide_its_folder(&node, &client);
 
     let before = client.get("kv/?recurse");
-    let is_unchanged = |client: &Client| {
-        let read = || client.try_send("GET", "kv/?recurse", b"").filter(|one| one.status == 200);
-        let after = wait_for("the keys are served", read);
+    let assert_unchanged = |client: &Client| {
+        let fetch = || client.try_send("GET", "kv/?recurse", b"").filter(|reply| reply.status == 200);
+        let after = wait_for("the keys are served", fetch);
         assert_eq!((after.index(), &after.json), (before.index(), &before.json));
     };
     node.coffer(&words("swarm rotate-keys")).succeeded();
     daemon.stop();
     let _daemons = [node.start(), restored.start()];
-    is_unchanged(&client);
+    assert_unchanged(&client);
     let [backup, key] = ["backup", "key"].map(|name| node.scratch().path(name));
     fs::write(&key, IDENTITY).unwrap();
     as_root(&node, &format!("backup save -r {RECIPIENT} {}", backup.display()));
     as_root(&restored, &format!("backup restore -i {} {}", key.display(), backup.display()));
-    is_unchanged(&consul_api::enable(&restored));
+    assert_unchanged(&consul_api::enable(&restored));
 }
 
 fn writes_follow_the_index_rules(client: &Client) {
@@ -99,8 +99,8 @@ fn folder_key_does_not_hide_its_folder(node: &Node, client: &Client) {
     assert!(as_root(node, "config ls --format {{.Name}}").starts_with("consul/app/\n"));
     as_root(node, "config inspect consul/app/");
     // Field 370 is `folder` in the request, and `folders` at the end of the response.
-    let listed = Wire::of(node).call("/coffer.v1.Configs/List", field(370, b"consul/")).unwrap();
-    assert!(listed.ends_with(&field(370, b"consul/app/")));
+    let response = Wire::of(node).call("/coffer.v1.Configs/List", field(370, b"consul/")).unwrap();
+    assert!(response.ends_with(&field(370, b"consul/app/")));
 }
 
 #[test]
@@ -127,9 +127,9 @@ fn consul_keys_follow_rights_and_never_reach_secrets() {
             shop.send(method, path, b"").failed(403, "Permission denied");
         }
     }
-    let (_, mut waiting) = watch(&shop, "kv/shop/?keys");
+    let (_, mut watcher) = watch(&shop, "kv/shop/?keys");
     as_root(&node, "access revoke shop deployer consul/shop/*");
-    waiting.finish().unwrap().failed(403, "Permission denied");
+    watcher.finish().unwrap().failed(403, "Permission denied");
 
     admin.delete("kv/?recurse").expect(200);
     as_root(&node, "secret inspect consul/db");
@@ -150,10 +150,10 @@ fn granted_key_is_live_and_cannot_be_deleted() {
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/a", "") && put(&client, "app/mode", "one"));
     node.coffer(&words("volume create shop --config consul/app/mode")).succeeded();
-    let create =
+    let create_command =
         format!("service create -d --name web --constraint node.id=={id} --config consul/app/mode");
     let script = "while :; do mode=$(cat /run/configs/mode) && echo \"<$mode>\"; sleep 0.1; done";
-    node.coffer(&[&words(&create)[..], &["--", "sh", "-c", script]].concat()).succeeded();
+    node.coffer(&[&words(&create_command)[..], &["--", "sh", "-c", script]].concat()).succeeded();
     for value in ["one", "", "two"] {
         assert!(put(&client, "app/mode", value));
         node.logs_with("web", &format!("<{value}>"));
@@ -177,9 +177,9 @@ fn key_changes_inside_a_running_container() {
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/mode", "one"));
     node.coffer(&words("volume create shop --config consul/app/mode")).succeeded();
-    let run =
+    let run_command =
         "run -d --network=none --name web --volume-driver coffer -v shop:/in box:1 sleep 1000";
-    docker(&engine, &words(run)).assert_ok();
+    docker(&engine, &words(run_command)).assert_ok();
     let read = || docker(&engine, &words("exec web cat /in/mode")).assert_ok();
     assert_eq!(read(), "one");
     assert!(put(&client, "app/mode", "two"));
@@ -197,16 +197,16 @@ fn concurrent_writers_on_two_managers_all_succeed() {
     let second = consul_api::client(&nodes[1]).with_token(first.token().unwrap());
     wait_until("the follower listens", || second.connect().is_some());
     let write = |writer: usize, client: &Client| {
-        let won = (0..ROUNDS).filter(|round| {
+        let wins = (0..ROUNDS).filter(|round| {
             assert!(put(client, "shared", &format!("{writer} {round}")));
             put(client, &format!("once/{round}?cas=0"), "")
         });
-        won.count()
+        wins.count()
     };
     let created: usize = thread::scope(|scope| {
         let clients = [&first, &second].into_iter().cycle().take(8).enumerate();
         let writers: Vec<_> =
-            clients.map(|(at, one)| scope.spawn(move || write(at, one))).collect();
+            clients.map(|(index, client)| scope.spawn(move || write(index, client))).collect();
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     });
     assert_eq!(created, ROUNDS, "each check-and-set has exactly one winner");

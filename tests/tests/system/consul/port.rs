@@ -30,9 +30,9 @@ fn watch_on_socket(node: &Node, token: &str, index: u64) -> TcpStream {
 
 /// Returns the start of the response if it has arrived, or an empty string after a disconnect.
 fn status_line(mut socket: &TcpStream) -> Option<String> {
-    let mut start = [0; 12];
-    let length = socket.read(&mut start).ok()?;
-    Some(String::from_utf8_lossy(&start[..length]).into_owned())
+    let mut buffer = [0; 12];
+    let length = socket.read(&mut buffer).ok()?;
+    Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
 #[test]
@@ -40,27 +40,27 @@ fn status_line(mut socket: &TcpStream) -> Option<String> {
 fn consul_port_follows_its_setting() {
     let [node] = cluster::nodes();
     let daemon = node.start_cluster();
-    let update = |to: &str| node.coffer(&words(&format!("cluster update --consul-addr {to}")));
+    let update = |address: &str| node.coffer(&words(&format!("cluster update --consul-addr {address}")));
     refused(update("http://0.0.0.0:8500"), "only on loopback");
     let other_program = TcpListener::bind(addr(&node)).unwrap();
     refused(update("8500"), "cannot listen");
-    let warns = || cluster::status(&node).unwrap().to_string().contains("cannot serve Consul's");
-    wait_until("the manager warns", warns);
+    let has_warning = || cluster::status(&node).unwrap().to_string().contains("cannot serve Consul's");
+    wait_until("the manager warns", has_warning);
     drop(other_program);
-    wait_until("the port is bound", || !warns());
+    wait_until("the port is bound", || !has_warning());
     assert!(as_root(&node, "cluster api").contains(&format!("https://{}", addr(&node))));
 
     let token = token(&node, "app", "reader", "consul/*");
     let tls = Client::consul_tls(&node).with_token(&token);
     assert_eq!(tls.get("agent/self").expect(200)["Config"]["Datacenter"], "dc1");
     // A failed move must not turn TLS off on the socket that stays open.
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    refused(update(&format!("http://{}", taken.local_addr().unwrap())), "cannot listen");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    refused(update(&format!("http://{}", listener.local_addr().unwrap())), "cannot listen");
     let plain = client(&node).with_token(&token);
     plain.get("agent/self").failed(400, "requires TLS");
 
     as_root(&node, "cluster update --consul-addr http://8500");
-    let _does_not_delay_the_stop = watch(&plain);
+    let _watcher = watch(&plain);
     daemon.stop();
     let _daemon = node.start();
     wait_for("the port opens", || plain.try_send("GET", "agent/self", b"")).expect(200);
@@ -75,13 +75,13 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
     let admin = consul_api::enable(&node);
     let anonymous = client(&node);
     let token = admin.token().unwrap();
-    let own = node.address().unwrap();
+    let node_addr = node.address().unwrap();
     for path in ["status/leader", "kv/a", "sys/health", "kv/a?token=wrong"] {
         anonymous.get(path).failed(403, "ACL not found");
     }
     let bearer = anonymous.with_header("Authorization", &format!("Bearer {token}"));
-    assert_eq!(bearer.get("status/leader").expect(200), own);
-    assert_eq!(anonymous.get(&format!("status/peers?dc=dc1&token={token}")).expect(200)[0], own);
+    assert_eq!(bearer.get("status/leader").expect(200), node_addr);
+    assert_eq!(anonymous.get(&format!("status/peers?dc=dc1&token={token}")).expect(200)[0], node_addr);
     admin.get("status/leader?token=wrong").expect(403);
     anonymous.with_header("X-Vault-Token", token).get("status/leader").expect(403);
     admin.get("sys/mounts").failed(404, "does not serve");
@@ -98,7 +98,7 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
     admin.get("kv/a?index=1&wait=5").failed(400, "Invalid wait time");
     admin.get("kv/a?index=999999&wait=10ms").expect(404);
     let audit = wait_for("the refusals are audited", || {
-        Some(as_root(&node, "audit --format json")).filter(|all| all.contains("Consul API: "))
+        Some(as_root(&node, "audit --format json")).filter(|log| log.contains("Consul API: "))
     });
     assert!(!audit.contains(token) && !daemon.log().contains(token));
 }
@@ -113,8 +113,8 @@ fn blocking_queries_outlive_the_leader_but_not_their_rights() {
     let follower = &nodes[(leader + 1) % 3];
     let other = (leader + 2) % 3;
     let admin_on = |node| client(node).with_token(admin.token().unwrap());
-    let mut lasting = watch(&admin_on(follower));
-    let mut demoted = watch(&admin_on(&nodes[leader]));
+    let mut surviving_query = watch(&admin_on(follower));
+    let mut demoted_query = watch(&admin_on(&nodes[leader]));
     for (name, change) in [
         ("ann", "access revoke ann reader consul/*"),
         ("bob", "access suspend bob"),
@@ -125,10 +125,10 @@ fn blocking_queries_outlive_the_leader_but_not_their_rights() {
         query.finish().unwrap().expect(403);
     }
     cluster::demote(follower, &cluster::id(&nodes[leader]));
-    demoted.finish().unwrap().expect(503);
+    demoted_query.finish().unwrap().expect(503);
     cluster::wait_for_write(follower);
     admin_on(&nodes[other]).put("kv/a", "new").expect(200);
-    assert_eq!(lasting.finish().unwrap().expect(200)[0]["Value"], "bmV3");
+    assert_eq!(surviving_query.finish().unwrap().expect(200)[0]["Value"], "bmV3");
 
     daemons.remove(other).kill();
     assert_eq!(admin_on(follower).get("kv/a?stale&raw").text(), "new");
@@ -156,7 +156,7 @@ fn blocking_queries_are_bounded_and_leave_room_for_writes() {
         }
     }
     let (oldest, status) = wait_for("one query is evicted", || {
-        sockets.iter().enumerate().find_map(|(at, socket)| Some((at, status_line(socket)?)))
+        sockets.iter().enumerate().find_map(|(index, socket)| Some((index, status_line(socket)?)))
     });
     assert_eq!(status, "HTTP/1.1 429");
     sockets.remove(oldest);

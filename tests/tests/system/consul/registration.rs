@@ -35,36 +35,36 @@ fn instances_belong_to_the_identity_that_registered_them() {
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
     let [shop, bank] =
-        ["shop", "bank"].map(|it| with_role(&node, it, "registrar", &format!("{it}-*")));
-    let named = |name: &str| json!({ "name": name, "id": "a/1", "check": { "ttl": "1h" } });
-    register(&with_role(&node, "dev", "developer", "*"), &named("shop-db")).failed(403, "register");
-    register(&bank, &named("shop-db")).failed(403, "may not register service/shop-db");
+        ["shop", "bank"].map(|team| with_role(&node, team, "registrar", &format!("{team}-*")));
+    let definition = |name: &str| json!({ "name": name, "id": "a/1", "check": { "ttl": "1h" } });
+    register(&with_role(&node, "dev", "developer", "*"), &definition("shop-db")).failed(403, "register");
+    register(&bank, &definition("shop-db")).failed(403, "may not register service/shop-db");
     shop.put("kv/shop-db", "value").failed(403, "Permission denied");
     assert_invalid_definitions_are_refused(&shop);
 
-    succeeded(&register(&shop, &named("shop-db")));
-    let listed = admin.get("catalog/service/shop-db").expect(200);
-    let by_node =
-        format!("agent/service/deregister/a/1?node={}", listed[0]["Address"].as_str().unwrap());
+    succeeded(&register(&shop, &definition("shop-db")));
+    let instances = admin.get("catalog/service/shop-db").expect(200);
+    let deregister_path =
+        format!("agent/service/deregister/a/1?node={}", instances[0]["Address"].as_str().unwrap());
     assert_eq!(bank.get("agent/services").expect(200), json!({}));
-    for path in ["agent/check/pass/service:a/1", &by_node] {
+    for path in ["agent/check/pass/service:a/1", &deregister_path] {
         bank.put(path, "").failed(404, "Unknown");
     }
-    succeeded(&register(&bank, &named("bank-db")));
-    let host = admin.get(&format!("catalog/node/{}", listed[0]["Node"].as_str().unwrap()));
+    succeeded(&register(&bank, &definition("bank-db")));
+    let host = admin.get(&format!("catalog/node/{}", instances[0]["Node"].as_str().unwrap()));
     assert_eq!(host.expect(200)["Services"].as_object().unwrap().len(), 2);
     bank.get("agent/service/a/1").failed(400, "one instance");
     succeeded(&bank.put("agent/service/deregister/a/1", ""));
     assert_eq!([count(&admin, "shop-db"), count(&admin, "bank-db")], [1, 0]);
-    succeeded(&admin.put(&by_node, ""));
+    succeeded(&admin.put(&deregister_path, ""));
     assert_eq!(count(&admin, "shop-db"), 0);
 
-    succeeded(&register(&shop, &named("shop-WEB")));
+    succeeded(&register(&shop, &definition("shop-WEB")));
     as_root(&node, "service create -d --name shop-web --replicas 0 -- true");
     assert_eq!(shop.get("agent/services").expect(200), json!({}));
-    register(&shop, &named("shop-WEB")).failed(400, "one of Coffer's services");
+    register(&shop, &definition("shop-WEB")).failed(400, "one of Coffer's services");
 
-    succeeded(&register(&shop, &named("shop-last")));
+    succeeded(&register(&shop, &definition("shop-last")));
     as_root(&node, "access revoke shop registrar shop-*");
     wait_until("the instance is removed with the right", || count(&admin, "shop-last") == 0);
     wait_until("both changes are audited", || {
@@ -102,7 +102,7 @@ fn assert_invalid_definitions_are_refused(client: &Client) {
 fn restore_keeps_instances_and_resumes_their_checks() {
     let [old, new] = cluster::nodes();
     let daemon = old.start_cluster();
-    let _empty = new.start();
+    let _new_daemon = new.start();
     consul_api::enable(&old);
     let app = with_role(&old, "app", "registrar", "*");
     for (name, ttl) in [("web", "1h"), ("brief", "3s")] {
@@ -170,20 +170,20 @@ fn probes_reach_only_the_callers_own_address() {
     let daemon = node.start_cluster();
     as_root(&node, "cluster update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
     let app = Client::consul_tls(&node).with_token(&token(&node, "app", "registrar", "*"));
-    let own = hosts.outside();
-    let other = hosts.address(0);
+    let caller_ip = hosts.outside();
+    let node_ip = hosts.address(0);
     let probe = |name: &str, kind: &str, target: String, status: &str| {
         let check = json!({ kind: target, "Interval": "1s", "Timeout": "1s", "Status": status });
-        register(&app, &json!({ "Name": name, "Address": other, "Check": check }))
+        register(&app, &json!({ "Name": name, "Address": node_ip, "Check": check }))
     };
-    probe("bad", "TCP", format!("{other}:80"), "").failed(400, "own address");
+    probe("bad", "TCP", format!("{node_ip}:80"), "").failed(400, "own address");
     for port in [2376, 2377, 8500, 8600, 9323] {
-        probe("bad", "TCP", format!("{own}:{port}"), "").failed(400, "Coffer uses it");
+        probe("bad", "TCP", format!("{caller_ip}:{port}"), "").failed(400, "Coffer uses it");
     }
 
-    let listeners = [(); 2].map(|()| TcpListener::bind((own.as_str(), 0)).unwrap());
+    let listeners = [(); 2].map(|()| TcpListener::bind((caller_ip.as_str(), 0)).unwrap());
     let [http, tcp] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
-    let [server, silent] = listeners;
+    let [server, silent_listener] = listeners;
     thread::spawn(move || respond_with_path_as_status(&server));
     let rows = [
         ("ok", "HTTP", format!("http://{http}/200"), "critical", "passing"),
@@ -193,8 +193,8 @@ fn probes_reach_only_the_callers_own_address() {
         ("hung", "HTTP", format!("http://{tcp}"), "passing", "critical"),
         ("open", "TCP", tcp.to_string(), "critical", "passing"),
     ];
-    for (name, kind, target, first, _) in rows.clone() {
-        succeeded(&probe(name, kind, target, first));
+    for (name, kind, target, initial, _) in rows.clone() {
+        succeeded(&probe(name, kind, target, initial));
     }
     for (name, .., expected) in rows {
         wait_until(name, || status(&app, &format!("service:{name}")) == expected);
@@ -202,10 +202,10 @@ fn probes_reach_only_the_callers_own_address() {
     app.put("agent/check/pass/service:hung", "").failed(404, "no such TTL check");
 
     daemon.stop();
-    drop(silent);
+    drop(silent_listener);
     let _daemon = node.start();
     wait_until("the API", || {
-        app.try_send("GET", "agent/checks", b"").is_some_and(|it| it.status == 200)
+        app.try_send("GET", "agent/checks", b"").is_some_and(|reply| reply.status == 200)
     });
     wait_until("probes resume after a restart", || status(&app, "service:open") == "critical");
 }

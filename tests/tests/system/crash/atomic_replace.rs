@@ -35,21 +35,21 @@ fn try_all<T: PartialEq + std::fmt::Debug>(
         is_old |= matches!(operation, Operation::Mark(0));
         is_new |= matches!(operation, Operation::Mark(1));
         for image in outage.images(&mut rng, 20).iter().filter(|_| is_old) {
-            let found = read(image);
-            assert!(found == new || !is_new && found == old, "after {operation:?}: {found:?}");
-            let again = FaultyDisk::from(image.clone());
-            put(&again, &new);
-            let mut second = Outage::of(&again);
-            while second.step().is_some() {}
-            assert_eq!(read(&second.image(&[])), new, "after {operation:?}");
+            let contents = read(image);
+            assert!(contents == new || !is_new && contents == old, "after {operation:?}: {contents:?}");
+            let retry_disk = FaultyDisk::from(image.clone());
+            put(&retry_disk, &new);
+            let mut second_outage = Outage::of(&retry_disk);
+            while second_outage.step().is_some() {}
+            assert_eq!(read(&second_outage.image(&[])), new, "after {operation:?}");
             states += 1;
         }
         if is_old {
             let killed = outage.killed();
             put(&killed, &new);
-            let mut second = Outage::of(&killed);
-            while second.step().is_some() {}
-            assert_eq!(read(&second.image(&[])), new, "killed after {operation:?}");
+            let mut second_outage = Outage::of(&killed);
+            while second_outage.step().is_some() {}
+            assert_eq!(read(&second_outage.image(&[])), new, "killed after {operation:?}");
         }
     }
     println!("{states} states");
@@ -67,9 +67,9 @@ fn file_replacement_is_atomic_under_power_loss() {
 fn snapshot(disk: &FaultyDisk, records: &Vec<Vec<u8>>) {
     let ring = Keyring::first(|key| key.fill(3)).unwrap();
     let cluster = ClusterId::from_entropy([1; 17]);
-    let folder: Arc<dyn Folder> = Arc::new(disk.clone());
+    let dir: Arc<dyn Folder> = Arc::new(disk.clone());
     let salt = [u8::try_from(records.len()).unwrap(); 32];
-    let mut writer = SnapshotWriter::create(folder, NAME, ring.newest(), cluster, salt).unwrap();
+    let mut writer = SnapshotWriter::create(dir, NAME, ring.newest(), cluster, salt).unwrap();
     for record in records {
         writer.push(record).unwrap();
     }
@@ -80,12 +80,12 @@ fn records_of(image: &Image) -> Vec<Vec<u8>> {
     let ring = Keyring::first(|key| key.fill(3)).unwrap();
     let cluster = ClusterId::from_entropy([1; 17]);
     let mut records = Vec::new();
-    let keep = |record: &[u8]| {
+    let collect_record = |record: &[u8]| {
         records.push(record.to_vec());
         Some(())
     };
     let bytes = image.get(NAME).expect("the old or the new snapshot exists");
-    read_records(NAME, bytes, &ring, cluster, keep).unwrap();
+    read_records(NAME, bytes, &ring, cluster, collect_record).unwrap();
     records
 }
 

@@ -36,13 +36,13 @@ fn verdict(image: &Image) -> Verdict {
     }
 }
 
-fn is_refused_at(image: &Image, file: &str, place: &str, offsets: std::ops::RangeInclusive<usize>) {
+fn is_refused_at(image: &Image, file: &str, context: &str, offsets: std::ops::RangeInclusive<usize>) {
     match verdict(image) {
-        Verdict::Refused(named, at) => {
-            assert_eq!(named, file, "{place}");
-            assert!(offsets.contains(&at), "{place}: offset {at}, not in {offsets:?}");
+        Verdict::Refused(error_file, error_offset) => {
+            assert_eq!(error_file, file, "{context}");
+            assert!(offsets.contains(&error_offset), "{context}: offset {error_offset}, not in {offsets:?}");
         }
-        other => panic!("{place}: {other:?}"),
+        other => panic!("{context}: {other:?}"),
     }
 }
 
@@ -88,7 +88,7 @@ const END_OF_SECOND: usize = 5 * BLOCK;
 fn flipped_byte_is_reported_with_file_and_block() {
     let history = two_segments(150);
     let started = Instant::now();
-    let mut tried = 0;
+    let mut flips = 0;
     let image = history.disk.image();
     let mut rng = SeededRng::new(SeededRng::seed());
     for (number, end) in [(1, END_OF_FIRST), (2, END_OF_SECOND)] {
@@ -101,24 +101,24 @@ fn flipped_byte_is_reported_with_file_and_block() {
             }
             let bit = 1 << rng.below(8);
             let flipped = altered(&image, &file, |bytes| bytes[offset] ^= bit);
-            tried += 1;
-            let place = format!("{file}: byte {offset} ^ {bit:#x}");
+            flips += 1;
+            let context = format!("{file}: byte {offset} ^ {bit:#x}");
             match verdict(&flipped) {
-                Verdict::Refused(named, at) => {
-                    assert!(offset < end, "{place}: refused");
-                    assert_eq!(named, file, "{place}");
-                    assert_eq!(at, offset / BLOCK * BLOCK, "{place}");
+                Verdict::Refused(error_file, error_offset) => {
+                    assert!(offset < end, "{context}: refused");
+                    assert_eq!(error_file, file, "{context}");
+                    assert_eq!(error_offset, offset / BLOCK * BLOCK, "{context}");
                 }
                 Verdict::Missing(LogError::Version { .. }) => assert!((8..10).contains(&offset)),
-                Verdict::Missing(other) => panic!("{place}: {other}"),
-                Verdict::Opened { known, .. } => {
-                    assert!(offset >= end, "{place}: opened");
-                    assert_eq!(&known, history.last(), "{place}");
+                Verdict::Missing(other) => panic!("{context}: {other}"),
+                Verdict::Opened { known: contents, .. } => {
+                    assert!(offset >= end, "{context}: opened");
+                    assert_eq!(&contents, history.last(), "{context}");
                 }
             }
         }
     }
-    println!("{tried} flips in {:?}", started.elapsed());
+    println!("{flips} flips in {:?}", started.elapsed());
 }
 
 // Covers case 30 in docs/attacks.md.
@@ -131,9 +131,9 @@ fn truncated_segment_is_reported_at_its_end() {
             if cut > 600 && cut % BLOCK > 2 && cut % 97 != 0 {
                 continue;
             }
-            let shorter = altered(&image, &file, |bytes| bytes.truncate(cut));
+            let truncated = altered(&image, &file, |bytes| bytes.truncate(cut));
             let expected = if cut < BLOCK { 0 } else { cut };
-            is_refused_at(&shorter, &file, &format!("cut at {cut}"), expected..=expected);
+            is_refused_at(&truncated, &file, &format!("cut at {cut}"), expected..=expected);
         }
     }
 }
@@ -156,13 +156,13 @@ fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
         let file = segment(2);
         let zeroed = altered(&image, &file, |bytes| bytes[start..].fill(0));
         match verdict(&zeroed) {
-            Verdict::Refused(named, at) => {
+            Verdict::Refused(error_file, error_offset) => {
                 assert!(start < 2 * BLOCK, "zeros from {start}: refused");
-                assert_eq!((named, at), (file, start / BLOCK * BLOCK), "zeros from {start}");
+                assert_eq!((error_file, error_offset), (file, start / BLOCK * BLOCK), "zeros from {start}");
             }
-            Verdict::Opened { known, is_torn } => {
-                assert!(start >= BLOCK, "zeros from {start}: {}", known.brief());
-                assert!(history.states.contains(&known), "zeros from {start}: {}", known.brief());
+            Verdict::Opened { known: contents, is_torn } => {
+                assert!(start >= BLOCK, "zeros from {start}: {}", contents.brief());
+                assert!(history.states.contains(&contents), "zeros from {start}: {}", contents.brief());
                 let in_batch = (2 * BLOCK..END_OF_SECOND).contains(&start) && start % BLOCK != 0;
                 assert_eq!(is_torn, in_batch, "zeros from {start}");
             }
@@ -173,10 +173,10 @@ fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
 
 /// Returns the file and offset of each batch that is followed by a later record.
 fn covered_blocks() -> impl Iterator<Item = (String, usize)> {
-    let of = |number: u64, end: usize| {
+    let blocks_of = |number: u64, end: usize| {
         (2..end / BLOCK).map(move |block| (segment(number), block * BLOCK))
     };
-    of(1, END_OF_FIRST).chain(of(2, END_OF_SECOND))
+    blocks_of(1, END_OF_FIRST).chain(blocks_of(2, END_OF_SECOND))
 }
 
 // Covers cases 30, 31 in docs/attacks.md.
@@ -187,10 +187,10 @@ fn hole_or_wrong_length_in_mid_log_is_rejected() {
         let hole = altered(&image, &file, |bytes| bytes[start..start + BLOCK].fill(0));
         is_refused_at(&hole, &file, &format!("hole at {start}"), start..=start);
         for length in [0, 1, (1 << 31) - 1, u32::MAX] {
-            let wrong = altered(&image, &file, |bytes| {
+            let corrupted = altered(&image, &file, |bytes| {
                 bytes[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
             });
-            is_refused_at(&wrong, &file, &format!("length {length} at {start}"), start..=start);
+            is_refused_at(&corrupted, &file, &format!("length {length} at {start}"), start..=start);
         }
     }
 }
@@ -203,8 +203,8 @@ fn swapped_batches_are_reported_at_the_earlier_offset() {
         let later = covered_blocks().filter(|(other, start)| *other == file && *start > first);
         for (_, second) in later {
             let swapped = altered(&image, &file, |bytes| {
-                let (before, behind) = bytes.split_at_mut(second);
-                before[first..first + BLOCK].swap_with_slice(&mut behind[..BLOCK]);
+                let (before, after) = bytes.split_at_mut(second);
+                before[first..first + BLOCK].swap_with_slice(&mut after[..BLOCK]);
             });
             is_refused_at(&swapped, &file, &format!("{first} for {second}"), first..=first);
         }
@@ -217,18 +217,18 @@ fn old_batch_replayed_after_the_end_is_ignored() {
     let history = two_segments(WIDE);
     let image = history.disk.image();
     let file = segment(2);
-    let from_other = image.get(&segment(1)).unwrap().to_vec();
+    let other_segment = image.get(&segment(1)).unwrap().to_vec();
     for source in 1..5 {
-        let own = altered(&image, &file, |bytes| {
+        let same_segment = altered(&image, &file, |bytes| {
             bytes.copy_within(source * BLOCK..(source + 1) * BLOCK, END_OF_SECOND + BLOCK);
         });
         let foreign = altered(&image, &file, |bytes| {
             bytes[END_OF_SECOND + BLOCK..][..BLOCK]
-                .copy_from_slice(&from_other[source * BLOCK..][..BLOCK]);
+                .copy_from_slice(&other_segment[source * BLOCK..][..BLOCK]);
         });
-        for replayed in [own, foreign] {
+        for replayed in [same_segment, foreign] {
             match verdict(&replayed) {
-                Verdict::Opened { known, .. } => assert_eq!(&known, history.last()),
+                Verdict::Opened { known: contents, .. } => assert_eq!(&contents, history.last()),
                 other => panic!("batch {source} again: {other:?}"),
             }
         }
@@ -243,13 +243,13 @@ fn bad_length_in_unsealed_batch_drops_only_that_batch() {
     let file = segment(2);
     let last = END_OF_SECOND - BLOCK;
     for length in [0_u32, (1 << 31) - 1, u32::MAX] {
-        let cut = altered(&image, &file, |bytes| {
+        let corrupted = altered(&image, &file, |bytes| {
             bytes[END_OF_SECOND..].fill(0);
             bytes[last + 4..last + 8].copy_from_slice(&length.to_le_bytes());
         });
-        match verdict(&cut) {
-            Verdict::Opened { known, is_torn: true } => {
-                assert_eq!(known, history.states[history.states.len() - 2], "length {length}");
+        match verdict(&corrupted) {
+            Verdict::Opened { known: contents, is_torn: true } => {
+                assert_eq!(contents, history.states[history.states.len() - 2], "length {length}");
             }
             other => panic!("length {length}: {other:?}"),
         }
@@ -274,9 +274,9 @@ fn segment_from_another_node_is_rejected() {
         });
         is_refused_at(&spliced, &file, "another node's segment", 0..=0);
         // The node's own segment is also rejected under a different number.
-        let number = if file == segment(1) { segment(2) } else { segment(1) };
+        let other_file = if file == segment(1) { segment(2) } else { segment(1) };
         let renamed = altered(&image, &file, |bytes| {
-            *bytes = image.get(&number).unwrap().to_vec();
+            *bytes = image.get(&other_file).unwrap().to_vec();
         });
         is_refused_at(&renamed, &file, "renumbered segment", 16..=16);
     }
@@ -303,7 +303,7 @@ fn rolled_back_segment_is_rejected_unless_newest() {
             bytes[end..].fill(0);
         };
         match verdict(&altered(&later, &segment(1), roll_back)) {
-            Verdict::Opened { known, .. } => assert_eq!(known, history.states[1]),
+            Verdict::Opened { known: contents, .. } => assert_eq!(contents, history.states[1]),
             other => panic!("{other:?}"),
         }
         let rolled_back = altered(&newest, &segment(1), roll_back);
@@ -323,11 +323,11 @@ fn missing_unpurged_segment_is_detected() {
     let image = history.disk.image();
     let count = image.names().iter().filter(|name| name.ends_with(".seg")).count();
     for number in 1..u64::try_from(count).unwrap() {
-        let mut without = image.clone();
-        without.take(&segment(number));
-        match verdict(&without) {
-            Verdict::Missing(LogError::SegmentMissing { number: named }) => {
-                assert_eq!(named, number);
+        let mut incomplete = image.clone();
+        incomplete.take(&segment(number));
+        match verdict(&incomplete) {
+            Verdict::Missing(LogError::SegmentMissing { number: missing }) => {
+                assert_eq!(missing, number);
             }
             Verdict::Missing(LogError::EntriesMissing { .. }) => assert_eq!(number, 1),
             other => panic!("without segment {number}: {other:?}"),
@@ -348,38 +348,38 @@ fn damaged_truncated_or_missing_mark_file_is_rejected() {
         }
         let flipped = altered(&image, MARK, |bytes| bytes[offset] ^= 1 << (offset % 8));
         match verdict(&flipped) {
-            Verdict::Missing(LogError::Mark { file, offset: named }) => {
-                assert_eq!((file.as_str(), named), (MARK, offset / BLOCK * BLOCK));
+            Verdict::Missing(LogError::Mark { file, offset: error_offset }) => {
+                assert_eq!((file.as_str(), error_offset), (MARK, offset / BLOCK * BLOCK));
             }
             Verdict::Missing(LogError::Version { .. }) => {
                 assert!((8..10).contains(&(offset % BLOCK)), "byte {offset}");
             }
-            Verdict::Opened { known, .. } => {
+            Verdict::Opened { known: contents, .. } => {
                 assert!(offset < BLOCK, "byte {offset}: opened");
-                assert_eq!(&known, history.last(), "byte {offset}");
+                assert_eq!(&contents, history.last(), "byte {offset}");
             }
             other => panic!("byte {offset}: {other:?}"),
         }
     }
     for cut in [0, 1, BLOCK, 2 * BLOCK - 1] {
-        let shorter = altered(&image, MARK, |bytes| bytes.truncate(cut));
+        let truncated = altered(&image, MARK, |bytes| bytes.truncate(cut));
         assert!(
-            matches!(verdict(&shorter), Verdict::Missing(LogError::Mark { .. })),
+            matches!(verdict(&truncated), Verdict::Missing(LogError::Mark { .. })),
             "cut at {cut}"
         );
     }
-    let mut without = image.clone();
-    without.take(MARK);
-    assert!(matches!(verdict(&without), Verdict::Missing(LogError::Io { .. })));
+    let mut incomplete = image.clone();
+    incomplete.take(MARK);
+    assert!(matches!(verdict(&incomplete), Verdict::Missing(LogError::Io { .. })));
 }
 
 #[test]
 fn missing_newest_segment_is_reported_by_name() {
     let image = two_segments(WIDE).disk.image();
-    let mut without = image.clone();
+    let mut incomplete = image.clone();
     for number in [2, 1] {
-        without.take(&segment(number));
-        match verdict(&without) {
+        incomplete.take(&segment(number));
+        match verdict(&incomplete) {
             Verdict::Missing(LogError::NewestMissing { file }) => assert_eq!(file, segment(2)),
             other => panic!("without segment {number}: {other:?}"),
         }

@@ -25,17 +25,17 @@ fn failed_flush_fails_all_pending_and_later_writes() {
     disk.hang(true);
     let first = submit(&log.writer, vec![entry(1, 10)]);
     disk.wait_for_hanging_flush();
-    let waiting: Vec<_> = (2..5).map(|at| submit(&log.writer, vec![entry(at, 10)])).collect();
+    let queued: Vec<_> = (2..5).map(|index| submit(&log.writer, vec![entry(index, 10)])).collect();
     disk.fail(failure(Call::Flush, 0, Errno::IO));
     disk.hang(false);
     let later = submit(&log.writer, vec![entry(5, 10)]);
-    for answer in std::iter::once(first).chain(waiting).chain([later]) {
-        let answer = answer.recv().expect("every submission is answered");
-        assert!(answer.is_err(), "acknowledged after a flush had failed");
+    for receiver in std::iter::once(first).chain(queued).chain([later]) {
+        let result = receiver.recv().expect("every submission is answered");
+        assert!(result.is_err(), "acknowledged after a flush had failed");
     }
     assert_eq!(log.faults.recv().unwrap().to_string(), "log: flushing 0000000000000001.seg failed");
-    let after = submit(&log.writer, vec![entry(6, 10)]);
-    assert!(after.recv().expect("every submission is answered").is_err());
+    let last = submit(&log.writer, vec![entry(6, 10)]);
+    assert!(last.recv().expect("every submission is answered").is_err());
     drop(log.writer);
     assert!(log.faults.recv().is_err(), "the fault was reported twice");
 }
@@ -52,15 +52,15 @@ fn recovery_persists_data_left_by_a_failed_flush() {
     let refused = submit(&log.writer, vec![entry(1, 5000)]);
     assert!(refused.recv().expect("every submission is answered").is_err());
     drop(log);
-    let again = open(&disk, &mut rng).unwrap();
-    let found = again.known.clone();
-    write(&again.writer, vec![vote(3)]);
-    drop(again);
+    let reopened = open(&disk, &mut rng).unwrap();
+    let recovered = reopened.known.clone();
+    write(&reopened.writer, vec![vote(3)]);
+    drop(reopened);
     let mut outage = Outage::of(&disk);
     while outage.step().is_some() {}
-    let lost = FaultyDisk::from(outage.image(&[]));
-    let after = open(&lost, &mut rng).unwrap();
-    assert_eq!(after.known, found.after(&[vote(3)]));
+    let crashed_disk = FaultyDisk::from(outage.image(&[]));
+    let final_log = open(&crashed_disk, &mut rng).unwrap();
+    assert_eq!(final_log.known, recovered.after(&[vote(3)]));
 }
 
 #[test]
@@ -72,25 +72,25 @@ fn nothing_is_acknowledged_while_a_flush_hangs() {
     let first = submit(&log.writer, vec![entry(0, 10)]);
     disk.wait_for_hanging_flush();
     let second = submit(&log.writer, vec![entry(1, 10)]);
-    for answer in [&first, &second] {
-        assert_eq!(answer.try_recv().err(), Some(TryRecvError::Empty));
+    for receiver in [&first, &second] {
+        assert_eq!(receiver.try_recv().err(), Some(TryRecvError::Empty));
     }
     disk.hang(false);
-    for answer in [first, second] {
-        answer.recv().expect("every submission is answered").unwrap();
+    for receiver in [first, second] {
+        receiver.recv().expect("every submission is answered").unwrap();
     }
 }
 
 /// Returns a workload that fills, releases and reuses segments.
 fn submissions() -> Vec<Vec<Record>> {
-    let mut all = vec![vec![vote(1)]];
+    let mut submissions = vec![vec![vote(1)]];
     for index in 0..24 {
-        all.push(vec![entry(index, 3000)]);
+        submissions.push(vec![entry(index, 3000)]);
         if index % 8 == 7 {
-            all.push(vec![Record::Purge(at(index - 2)), vote(index)]);
+            submissions.push(vec![Record::Purge(at(index - 2)), vote(index)]);
         }
     }
-    all
+    submissions
 }
 
 /// The result of running the workload with an injected failure.
@@ -100,28 +100,28 @@ struct Outcome {
 }
 
 /// Runs the workload, and checks that nothing is acknowledged after the first failure.
-fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, place: &str) -> Outcome {
+fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, context: &str) -> Outcome {
     let mut outcome = Outcome { acknowledged: 0, submitted_count: 0 };
     let log = match open(disk, rng) {
         Ok(log) => log,
         Err(LogError::Io { .. }) => return outcome,
-        Err(other) => panic!("{place}: {other}"),
+        Err(other) => panic!("{context}: {other}"),
     };
     let mut has_failed = false;
     for records in submissions() {
-        let answer = submit(&log.writer, records);
-        let answer = answer.recv().unwrap_or_else(|_| panic!("{place}: no answer"));
-        assert!(!(has_failed && answer.is_ok()), "{place}: acknowledged after a failure");
-        has_failed |= answer.is_err();
+        let receiver = submit(&log.writer, records);
+        let result = receiver.recv().unwrap_or_else(|_| panic!("{context}: no answer"));
+        assert!(!(has_failed && result.is_ok()), "{context}: acknowledged after a failure");
+        has_failed |= result.is_err();
         outcome.submitted_count +=
             usize::from(!has_failed || outcome.submitted_count == outcome.acknowledged);
-        outcome.acknowledged += usize::from(answer.is_ok());
+        outcome.acknowledged += usize::from(result.is_ok());
     }
     drop(log.writer);
     let reported = log.faults.try_iter().count();
     assert!(
         reported <= 1 && (reported == 1 || !has_failed),
-        "{place}: {reported} faults were reported"
+        "{context}: {reported} faults were reported"
     );
     outcome
 }
@@ -144,8 +144,8 @@ fn acknowledged_writes_survive_any_failing_disk_call() {
             is_permanent,
         })
     });
-    let lives: usize = kinds.map(|kind| sweep_failure(kind, &states, &mut rng)).sum();
-    println!("{lives} runs with a failure in {:?}", started.elapsed());
+    let runs: usize = kinds.map(|kind| sweep_failure(kind, &states, &mut rng)).sum();
+    println!("{runs} runs with a failure in {:?}", started.elapsed());
 }
 
 /// Runs the workload repeatedly, failing a different disk call of the given kind each time. Returns
@@ -154,10 +154,10 @@ fn sweep_failure(kind: Failure, states: &[LogContents], rng: &mut SeededRng) -> 
     for after in 0.. {
         let disk = FaultyDisk::default();
         disk.fail(Failure { after, ..kind });
-        let place = format!("{kind:?} after {after}");
-        let outcome = run_workload(&disk, rng, &place);
+        let context = format!("{kind:?} after {after}");
+        let outcome = run_workload(&disk, rng, &context);
         let allowed = outcome.acknowledged..=outcome.submitted_count;
-        assert_recovers(&disk, &states[allowed], rng, &place);
+        assert_recovers(&disk, &states[allowed], rng, &context);
         if outcome.acknowledged + 1 == states.len() {
             return after + 1;
         }
@@ -167,14 +167,14 @@ fn sweep_failure(kind: Failure, states: &[LogContents], rng: &mut SeededRng) -> 
 
 /// Asserts that both a plain restart and a restart after power loss recover one of `states` and
 /// accept a write.
-fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRng, place: &str) {
+fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRng, context: &str) {
     let mut outage = Outage::of(disk);
     while outage.step().is_some() {}
     let images = outage.images(rng, 1);
     let after_outage = images[rng.below(images.len())].clone();
     for image in [disk.image(), after_outage] {
-        let log = open(&image.into(), rng).unwrap_or_else(|error| panic!("{place}: {error}"));
-        assert!(states.contains(&log.known), "{place}: {}", log.known.brief());
+        let log = open(&image.into(), rng).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert!(states.contains(&log.known), "{context}: {}", log.known.brief());
         write(&log.writer, vec![entry(log.known.next(), 9000)]);
     }
 }
@@ -182,16 +182,16 @@ fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRn
 #[test]
 fn log_always_has_a_spare_file_despite_random_purges() {
     let mut rng = SeededRng::new(SeededRng::seed());
-    for life in 0..20 {
+    for run in 0..20 {
         let disk = FaultyDisk::default();
         let log = open(&disk, &mut rng).unwrap();
         for index in 0..100 {
-            let answer = submit(&log.writer, vec![entry(index, rng.below(6000))]);
-            let answer = answer.recv().expect("every submission is answered");
-            assert!(answer.is_ok(), "run {life}: {}", log.faults.recv().unwrap());
+            let receiver = submit(&log.writer, vec![entry(index, rng.below(6000))]);
+            let result = receiver.recv().expect("every submission is answered");
+            assert!(result.is_ok(), "run {run}: {}", log.faults.recv().unwrap());
             if rng.below(6) == 0 {
-                let upto = index.saturating_sub(rng.number() % 12);
-                write(&log.writer, vec![Record::Purge(at(upto))]);
+                let purge_index = index.saturating_sub(rng.number() % 12);
+                write(&log.writer, vec![Record::Purge(at(purge_index))]);
             }
         }
     }

@@ -29,9 +29,9 @@ const LOST_AFTER: Duration = Duration::from_millis(600);
 async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, Duration)>) {
     let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
     let ring = Keyring::first(|key| key.fill(3)).unwrap();
-    let other = Arc::new(FaultyDisk::default());
-    let keys = Keys::new(ring, other.clone(), Arc::clone(&disk_key), Vec::new());
-    let (sender, lost) = mpsc::channel();
+    let healthy_disk = Arc::new(FaultyDisk::default());
+    let keys = Keys::new(ring, healthy_disk.clone(), Arc::clone(&disk_key), Vec::new());
+    let (sender, lost_receiver) = mpsc::channel();
     let consensus = Consensus::start(ConsensusOptions {
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id: 1,
@@ -41,18 +41,18 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
         log_key: LogKey { context: b"node".to_vec(), disk_key },
         log_location: Arc::new(disk.clone()).into(),
         log_options: crate::crash::model::OPTIONS,
-        snapshot_folder: other,
+        snapshot_folder: healthy_disk,
         audit: Audit::none(),
         fault: Box::new(|fault| panic!("{fault}")),
         disk_timeouts: DiskTimeouts { hangs_after: HANGS_AFTER, lost_after: LOST_AFTER },
-        lost: Box::new(move |files, took| sender.send((files, took)).unwrap_or_default()),
+        lost: Box::new(move |files, elapsed| sender.send((files, elapsed)).unwrap_or_default()),
     });
     let consensus = consensus.await.unwrap();
     let id = NodeId::from_entropy([2; 17]);
     let addr = "127.0.0.1:1".to_owned();
     consensus.bootstrap(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();
     consensus.lead().await.unwrap();
-    (Arc::new(consensus), lost)
+    (Arc::new(consensus), lost_receiver)
 }
 
 /// Returns an arbitrary command to append to the log.
@@ -64,27 +64,27 @@ fn command() -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_flush_rejects_writes_but_allows_reads() {
     let disk = FaultyDisk::default();
-    let (manager, lost) = manager(&disk).await;
+    let (manager, lost_receiver) = manager(&disk).await;
     manager.propose(command()).await.unwrap();
     let mut states = manager.disk().states();
     disk.hang(true);
-    let under_way = tokio::spawn({
+    let in_flight = tokio::spawn({
         let manager = Arc::clone(&manager);
         async move { manager.propose(command()).await }
     });
-    let hangs = |state: &DiskState| matches!(state, DiskState::Hangs { .. });
-    tokio::time::timeout(TIMEOUT, states.wait_for(hangs)).await.unwrap().unwrap();
+    let is_hung = |state: &DiskState| matches!(state, DiskState::Hangs { .. });
+    tokio::time::timeout(TIMEOUT, states.wait_for(is_hung)).await.unwrap().unwrap();
     assert!(matches!(manager.propose(command()).await, Err(ProposeError::DiskHangs { .. })));
     manager.read().await.unwrap();
-    let (files, took) = lost.recv_timeout(TIMEOUT).unwrap();
-    assert!(files == "log" && took >= LOST_AFTER, "{files}: {took:?}");
-    assert!(!under_way.is_finished(), "acknowledged while its flush hangs");
+    let (files, elapsed) = lost_receiver.recv_timeout(TIMEOUT).unwrap();
+    assert!(files == "log" && elapsed >= LOST_AFTER, "{files}: {elapsed:?}");
+    assert!(!in_flight.is_finished(), "acknowledged while its flush hangs");
 
     disk.hang(false);
-    under_way.await.unwrap().unwrap();
-    let answers = |state: &DiskState| *state == DiskState::Responsive;
-    tokio::time::timeout(TIMEOUT, states.wait_for(answers)).await.unwrap().unwrap();
+    in_flight.await.unwrap().unwrap();
+    let is_responsive = |state: &DiskState| *state == DiskState::Responsive;
+    tokio::time::timeout(TIMEOUT, states.wait_for(is_responsive)).await.unwrap().unwrap();
     manager.propose(command()).await.unwrap();
-    assert!(lost.try_recv().is_err(), "the loss was reported twice");
+    assert!(lost_receiver.try_recv().is_err(), "the loss was reported twice");
     manager.stop().await;
 }

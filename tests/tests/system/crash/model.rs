@@ -28,7 +28,7 @@ pub struct LogContents {
 impl From<Recovered> for LogContents {
     fn from(recovered: Recovered) -> Self {
         let Recovered { vote, committed, purged, first, entries, torn: _ } = recovered;
-        assert_eq!(first, entries.front().map(|(at, _)| at.index));
+        assert_eq!(first, entries.front().map(|(position, _)| position.index));
         Self { vote, committed, purged, entries: entries.into() }
     }
 }
@@ -44,13 +44,13 @@ impl LogContents {
                 }
                 Record::Vote(vote) => next.vote = Some(*vote),
                 Record::Truncate(after) => {
-                    next.entries.retain(|(at, _)| after.is_some_and(|after| at.index <= after));
+                    next.entries.retain(|(position, _)| after.is_some_and(|after| position.index <= after));
                 }
-                Record::Purge(upto) => {
-                    next.purged = Some(*upto);
-                    next.entries.retain(|(at, _)| at.index > upto.index);
+                Record::Purge(last) => {
+                    next.purged = Some(*last);
+                    next.entries.retain(|(position, _)| position.index > last.index);
                 }
-                Record::Committed(upto) => next.committed = Some(*upto),
+                Record::Committed(last) => next.committed = Some(*last),
                 Record::Open(_) | Record::Seal => {
                     unreachable!("only the log itself writes these records")
                 }
@@ -61,19 +61,19 @@ impl LogContents {
 
     /// Returns the index of the next entry.
     pub fn next(&self) -> u64 {
-        let last = self.entries.last().map(|(at, _)| at.index);
-        last.or(self.purged.map(|at| at.index)).map_or(0, |last| last + 1)
+        let last = self.entries.last().map(|(position, _)| position.index);
+        last.or(self.purged.map(|position| position.index)).map_or(0, |last| last + 1)
     }
 
     /// Returns the indexes of all entries.
     pub fn indexes(&self) -> Vec<u64> {
-        self.entries.iter().map(|(at, _)| at.index).collect()
+        self.entries.iter().map(|(position, _)| position.index).collect()
     }
 
     /// Returns a one-line summary.
     pub fn brief(&self) -> String {
         let vote = self.vote.map(|vote| vote.term);
-        let purged = self.purged.map(|at| at.index);
+        let purged = self.purged.map(|position| position.index);
         format!("vote {vote:?}, purged {purged:?}, entries {:?}", self.indexes())
     }
 }
@@ -118,18 +118,18 @@ pub fn open_as(disk: &FaultyDisk, node: &str, rng: &mut SeededRng) -> Result<Log
     let (sender, faults) = mpsc::channel();
     let entropy = Box::new(move || salts.bytes());
     let fault = Box::new(move |fault| sender.send(fault).unwrap_or_default());
-    let folder = Arc::new(disk.clone());
-    let (recovered, writer) = log::open(folder, key_of(node), OPTIONS, entropy, fault)?;
+    let dir = Arc::new(disk.clone());
+    let (recovered, writer) = log::open(dir, key_of(node), OPTIONS, entropy, fault)?;
     let is_torn = recovered.torn.is_some();
     Ok(Log { known: recovered.into(), is_torn, writer, faults })
 }
 
 /// Submits records without waiting for the result.
 pub fn submit(writer: &LogWriter, records: Vec<Record>) -> Receiver<std::io::Result<()>> {
-    let (sender, answer) = mpsc::channel();
-    let done = Box::new(move |result| sender.send(result).unwrap_or_default());
-    writer.submit(Submission { records, done: Some(done) });
-    answer
+    let (sender, receiver) = mpsc::channel();
+    let on_done = Box::new(move |result| sender.send(result).unwrap_or_default());
+    writer.submit(Submission { records, done: Some(on_done) });
+    receiver
 }
 
 /// Submits records and waits until they are acknowledged.
@@ -173,17 +173,17 @@ impl LogHistory {
         self.states.push(next);
         let number = u64::try_from(self.states.len() - 1).unwrap();
         self.disk.mark(number * 2);
-        let (sender, answer) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let disk = self.disk.clone();
-        let done = Box::new(move |result: std::io::Result<()>| {
+        let on_done = Box::new(move |result: std::io::Result<()>| {
             if result.is_ok() {
                 disk.mark(number * 2 + 1);
             }
             sender.send(result).unwrap_or_default();
         });
         let log = self.log.as_ref().expect("the log is open");
-        log.writer.submit(Submission { records, done: Some(done) });
-        answer
+        log.writer.submit(Submission { records, done: Some(on_done) });
+        receiver
     }
 
     pub fn write(&mut self, records: Vec<Record>) {
@@ -195,17 +195,17 @@ impl LogHistory {
         self.disk.wait_for("the seal of an idle log", |operations| {
             // Look only at batch writes, because a background thread is also zeroing and flushing
             // spare files.
-            let batch = |(at, operation): (usize, &Operation)| match operation {
+            let as_batch = |(index, operation): (usize, &Operation)| match operation {
                 Operation::Write { file, bytes, .. } if bytes.starts_with(b"CBT1") => {
-                    Some((at, *file, bytes.len()))
+                    Some((index, *file, bytes.len()))
                 }
                 _ => None,
             };
-            let last = operations.iter().enumerate().rev().find_map(batch);
-            last.is_some_and(|(at, of, length)| {
+            let last = operations.iter().enumerate().rev().find_map(as_batch);
+            last.is_some_and(|(index, batch_file, length)| {
                 let is_flush =
-                    |one: &Operation| matches!(one, Operation::Flush { file } if *file == of);
-                length == BATCH_ALIGN && !operations[at..].iter().any(is_flush)
+                    |operation: &Operation| matches!(operation, Operation::Flush { file } if *file == batch_file);
+                length == BATCH_ALIGN && !operations[index..].iter().any(is_flush)
             })
         });
     }
@@ -235,11 +235,11 @@ pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
             3 | 9 => history.wait_for_seal(),
             4 => history.write(vec![entry(next, 9_000 + rng.below(3_000))]),
             5 => {
-                let waiting: Vec<_> = (0..4)
-                    .map(|at| history.submit(vec![entry(next + at, 1 + rng.below(600))]))
+                let receivers: Vec<_> = (0..4)
+                    .map(|offset| history.submit(vec![entry(next + offset, 1 + rng.below(600))]))
                     .collect();
-                for answer in waiting {
-                    answer.recv().expect("every submission is answered").unwrap();
+                for receiver in receivers {
+                    receiver.recv().expect("every submission is answered").unwrap();
                 }
             }
             6 => {

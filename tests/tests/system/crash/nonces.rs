@@ -46,8 +46,8 @@ impl Sealed {
     }
 
     fn note(&mut self, salt: &[u8], counter: u64, bytes: &[u8]) {
-        let before = self.0.entry((salt.to_vec(), counter)).or_insert_with(|| bytes.to_vec());
-        assert!(before == bytes, "counter {counter} was reused within a segment");
+        let existing = self.0.entry((salt.to_vec(), counter)).or_insert_with(|| bytes.to_vec());
+        assert!(existing == bytes, "counter {counter} was reused within a segment");
     }
 }
 
@@ -80,11 +80,11 @@ fn batch_nonces_are_unique_across_kills_and_disk_copies() {
 // Covers case 32 in docs/attacks.md.
 #[test]
 fn nonce_check_detects_reuse() {
-    let twice = std::panic::catch_unwind(|| {
+    let result = std::panic::catch_unwind(|| {
         let mut sealed = Sealed::default();
         sealed.note(&[1], 2, b"one");
         sealed.note(&[1], 2, b"one");
         sealed.note(&[1], 2, b"two");
     });
-    assert!(twice.is_err());
+    assert!(result.is_err());
 }

@@ -41,17 +41,17 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) async fn on(disk: &FaultyDisk, scratch: &Scratch) -> Self {
-        let folder: Arc<dyn Folder> = Arc::new(disk.clone());
-        let disk_key = DiskKey::parse(&folder.read(disk_key::NAME).unwrap()).unwrap();
-        let own = folder.read(node::NAME).unwrap();
-        let own = Membership::parse(disk_key.expose(), &own).unwrap();
-        let ring = folder.read(keyring::NAME).unwrap();
-        let keyring = Keyring::parse(disk_key.expose(), &own.context(), &ring).unwrap();
-        let identity = folder.read(identity::NAME).unwrap();
+        let dir: Arc<dyn Folder> = Arc::new(disk.clone());
+        let disk_key = DiskKey::parse(&dir.read(disk_key::NAME).unwrap()).unwrap();
+        let membership_bytes = dir.read(node::NAME).unwrap();
+        let membership = Membership::parse(disk_key.expose(), &membership_bytes).unwrap();
+        let ring = dir.read(keyring::NAME).unwrap();
+        let keyring = Keyring::parse(disk_key.expose(), &membership.context(), &ring).unwrap();
+        let identity = dir.read(identity::NAME).unwrap();
         let credentials = identity::parse(disk_key.expose(), &identity).unwrap();
-        let peer = folder.read(peer::NAME).unwrap();
-        let peer = PeerKeys::parse(disk_key.expose(), &own.context(), &peer).unwrap();
-        let files = Files { folder, disk_key, keyring, membership: own, credentials, peer };
+        let peer = dir.read(peer::NAME).unwrap();
+        let peer = PeerKeys::parse(disk_key.expose(), &membership.context(), &peer).unwrap();
+        let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer };
         let manager = Manager::start(files, limits(scratch)).await.unwrap();
         manager.consensus().lead().await.unwrap();
         let manager = Arc::new(manager);
@@ -66,12 +66,12 @@ impl Running {
 
     fn read_all_of(&self, view: &View) {
         let mut count = 0;
-        let own = |name: &SecretName| name.to_string().starts_with('s');
-        for object in view.state.of_class(Class::Secret).iter().filter(|one| own(&one.name)) {
+        let is_test_secret = |name: &SecretName| name.to_string().starts_with('s');
+        for object in view.state.of_class(Class::Secret).iter().filter(|object| is_test_secret(&object.name)) {
             let version = object.current_version().expect("the secret has a current version");
-            let opened = self.manager.open_version(Class::Secret, object.id, version);
-            let at: usize = object.name.to_string().trim_start_matches('s').parse().unwrap();
-            assert!(opened.expect("the value opens").expose() == value(at), "value {at}");
+            let plaintext = self.manager.open_version(Class::Secret, object.id, version);
+            let index: usize = object.name.to_string().trim_start_matches('s').parse().unwrap();
+            assert!(plaintext.expect("the value opens").expose() == value(index), "value {index}");
             count += 1;
         }
         assert_eq!(count, SIZES.len());
@@ -80,13 +80,13 @@ impl Running {
     /// Reads the secrets repeatedly until the rotation finishes, that is, until only one data key
     /// is left and no value is encrypted with an older key.
     pub(crate) async fn until_rotated(&self) {
-        let done = async {
+        let rotation = async {
             while self.is_rotating() {
                 self.read_all();
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(WAIT_TIMEOUT, done).await.expect("the rotation finishes");
+        tokio::time::timeout(WAIT_TIMEOUT, rotation).await.expect("the rotation finishes");
         let newest = self.manager.keys().ring().newest().epoch;
         assert_eq!(self.manager.consensus().view().state.sealed_before(newest), 0);
         self.read_all();
@@ -106,8 +106,8 @@ impl Running {
     }
 }
 
-fn value(at: usize) -> Vec<u8> {
-    vec![u8::try_from(at).unwrap() + b'a'; SIZES[at]]
+fn value(index: usize) -> Vec<u8> {
+    vec![u8::try_from(index).unwrap() + b'a'; SIZES[index]]
 }
 
 fn limits(scratch: &Scratch) -> Limits {
@@ -126,19 +126,19 @@ fn limits(scratch: &Scratch) -> Limits {
 
 /// Creates a cluster that holds the test secrets, and returns an image of its disk.
 pub(crate) async fn cluster(scratch: &Scratch) -> Image {
-    let founding = ClusterInitOptions {
+    let options = ClusterInitOptions {
         hostname: "here".into(),
         addr: "127.0.0.1:1".into(),
         ..ClusterInitOptions::default()
     };
-    let manager = init_cluster(scratch.folder(), founding, limits(scratch)).await.unwrap();
-    let draft = |at| NewSecret {
-        name: SecretName::parse(&format!("s{at}")).unwrap(),
+    let manager = init_cluster(scratch.folder(), options, limits(scratch)).await.unwrap();
+    let draft = |index| NewSecret {
+        name: SecretName::parse(&format!("s{index}")).unwrap(),
         labels: Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
         driver: None,
-        value: Plaintext::new(value(at)),
+        value: Plaintext::new(value(index)),
         is_object: false,
         expiry: ExpiryChange::default(),
     };
@@ -151,8 +151,8 @@ pub(crate) async fn cluster(scratch: &Scratch) -> Image {
     image
 }
 
-fn load(folder: &Path, prefix: &str, image: &mut Image) {
-    for entry in fs::read_dir(folder).unwrap().flatten() {
+fn load(dir: &Path, prefix: &str, image: &mut Image) {
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         if entry.path().is_dir() {
             load(&entry.path(), &format!("{name}/"), image);
@@ -197,11 +197,11 @@ async fn key_rotation_survives_a_crash_at_any_flush() {
             continue;
         }
         // Try both a kill and a power loss that drops all unflushed data.
-        let lost = outage.image(&vec![CrashOutcome::Lost; outage.pending().len()]);
-        for (again, was_rotated) in
-            [outage.killed(), FaultyDisk::from(lost)].iter().zip(&mut rotated)
+        let image = outage.image(&vec![CrashOutcome::Lost; outage.pending().len()]);
+        for (restarted_disk, was_rotated) in
+            [outage.killed(), FaultyDisk::from(image)].iter().zip(&mut rotated)
         {
-            let running = Running::on(again, &scratch).await;
+            let running = Running::on(restarted_disk, &scratch).await;
             unfinished += usize::from(running.is_rotating());
             running.read_all();
             running.until_rotated().await;

@@ -40,17 +40,17 @@ impl Sweep {
         (sweep, SeededRng::new(seed))
     }
 
-    fn tried(&mut self, place: &str, result: Result<(), String>) {
+    fn tried(&mut self, context: &str, result: Result<(), String>) {
         self.states += 1;
-        self.failures.extend(result.err().map(|failure| format!("{place}: {failure}")));
+        self.failures.extend(result.err().map(|failure| format!("{context}: {failure}")));
     }
 
     fn end(self) {
         let Self { name, seed, started, states, failures } = self;
         let rate = f64::from(u32::try_from(states).unwrap()) / started.elapsed().as_secs_f64();
         println!("{name}: {states} states, {rate:.0} states/s, COFFER_SEED={seed}");
-        let shown = failures.iter().take(FAILURES_SHOWN).cloned().collect::<Vec<_>>().join("\n");
-        assert!(failures.is_empty(), "{name}: {} of {states} failed:\n{shown}", failures.len());
+        let summary = failures.iter().take(FAILURES_SHOWN).cloned().collect::<Vec<_>>().join("\n");
+        assert!(failures.is_empty(), "{name}: {} of {states} failed:\n{summary}", failures.len());
     }
 }
 
@@ -62,12 +62,12 @@ fn reopen(
     rng: &mut SeededRng,
 ) -> Result<(Log, usize), String> {
     let log = open(disk, rng).map_err(|error| format!("refused: {error}"))?;
-    let found = allowed.clone().rev().find(|at| states[*at] == log.known);
-    let found = found.ok_or_else(|| {
-        let wanted: Vec<_> = states[allowed].iter().map(LogContents::brief).collect();
-        format!("holds {}, should hold one of {wanted:#?}", log.known.brief())
+    let state_index = allowed.clone().rev().find(|index| states[*index] == log.known);
+    let state_index = state_index.ok_or_else(|| {
+        let expected: Vec<_> = states[allowed].iter().map(LogContents::brief).collect();
+        format!("holds {}, should hold one of {expected:#?}", log.known.brief())
     })?;
-    Ok((log, found))
+    Ok((log, state_index))
 }
 
 /// Checks that the log recovers an allowed state. One time in three, also checks that a further
@@ -78,33 +78,33 @@ fn survives(
     allowed: RangeInclusive<usize>,
     rng: &mut SeededRng,
 ) -> Result<(), String> {
-    let (log, found) = reopen(disk, states, allowed, rng)?;
+    let (log, state_index) = reopen(disk, states, allowed, rng)?;
     if rng.below(3) > 0 {
         return Ok(());
     }
-    let more = vec![entry(log.known.next(), 50)];
-    let expected = states[found].after(&more);
-    write(&log.writer, more);
+    let records = vec![entry(log.known.next(), 50)];
+    let expected = states[state_index].after(&records);
+    write(&log.writer, records);
     drop(log);
-    let again =
+    let reopened =
         open(disk, rng).map_err(|error| format!("cannot reopen after another write: {error}"))?;
-    let is_same = again.known == expected;
-    is_same.then_some(()).ok_or_else(|| format!("after another write: {}", again.known.brief()))
+    let is_same = reopened.known == expected;
+    is_same.then_some(()).ok_or_else(|| format!("after another write: {}", reopened.known.brief()))
 }
 
 /// Replays the recorded disk operations. At each point where a power loss could affect the result,
-/// calls `here` with the range of states that the log may recover to.
-fn walk(history: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
+/// calls `visit` with the range of states that the log may recover to.
+fn walk(history: &LogHistory, mut visit: impl FnMut(&Outage, RangeInclusive<usize>)) {
     let mut outage = Outage::of(&history.disk);
-    let mut handed = 0;
-    let mut acked = 0;
+    let mut last_submitted = 0;
+    let mut last_acked = 0;
     while let Some(operation) = outage.step() {
         if let Operation::Mark(mark) = operation {
-            handed = submitted(mark).unwrap_or(handed);
+            last_submitted = submitted(mark).unwrap_or(last_submitted);
             let Some(number) = acknowledged(mark) else { continue };
-            acked = number;
+            last_acked = number;
         }
-        here(&outage, acked..=handed);
+        visit(&outage, last_acked..=last_submitted);
     }
 }
 
@@ -126,21 +126,21 @@ fn power_loss_at_any_point_keeps_acknowledged_writes() {
 fn second_outage(
     sweep: &mut Sweep,
     disk: &FaultyDisk,
-    place: &str,
+    context: &str,
     states: &[LogContents],
     allowed: RangeInclusive<usize>,
     rng: &mut SeededRng,
 ) {
     let before = disk.recording().1.len();
-    let (log, found) = match reopen(disk, states, allowed.clone(), rng) {
+    let (log, state_index) = match reopen(disk, states, allowed.clone(), rng) {
         Ok(opened) => opened,
-        Err(failure) => return sweep.tried(place, Err(failure)),
+        Err(failure) => return sweep.tried(context, Err(failure)),
     };
     // From this point on, other nodes may have seen the recovered state, so it must not be lost.
     disk.mark(0);
-    let more = vec![entry(log.known.next(), 5_000)];
-    let with_more = [states[found].clone(), states[found].after(&more)];
-    write(&log.writer, more);
+    let records = vec![entry(log.known.next(), 5_000)];
+    let later_states = [states[state_index].clone(), states[state_index].after(&records)];
+    write(&log.writer, records);
     disk.mark(1);
     drop(log);
     let mut outage = Outage::of(disk);
@@ -156,10 +156,10 @@ fn second_outage(
         let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
         let result = match (is_open, is_acked) {
             (false, _) => reopen(&disk, states, allowed.clone(), rng),
-            (true, false) => reopen(&disk, &with_more, 0..=1, rng),
-            (true, true) => reopen(&disk, &with_more, 1..=1, rng),
+            (true, false) => reopen(&disk, &later_states, 0..=1, rng),
+            (true, true) => reopen(&disk, &later_states, 1..=1, rng),
         };
-        sweep.tried(&format!("{place}, then {}", outage.position() - before), result.map(|_| ()));
+        sweep.tried(&format!("{context}, then {}", outage.position() - before), result.map(|_| ()));
     }
 }
 
@@ -169,9 +169,9 @@ fn kill_then_power_loss_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("kill, outage");
     let history = run_workload(&mut rng, steps());
     walk(&history, |outage, allowed| {
-        let place = format!("killed at {}", outage.position());
+        let context = format!("killed at {}", outage.position());
         let disk = outage.killed();
-        second_outage(&mut sweep, &disk, &place, &history.states, allowed, &mut rng);
+        second_outage(&mut sweep, &disk, &context, &history.states, allowed, &mut rng);
     });
     sweep.end();
 }
@@ -182,10 +182,10 @@ fn two_power_losses_keep_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage, outage");
     let history = run_workload(&mut rng, steps());
     walk(&history, |outage, allowed| {
-        let place = format!("outage at {}", outage.position());
+        let context = format!("outage at {}", outage.position());
         let images = outage.images(&mut rng, 1);
         let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
-        second_outage(&mut sweep, &disk, &place, &history.states, allowed, &mut rng);
+        second_outage(&mut sweep, &disk, &context, &history.states, allowed, &mut rng);
     });
     sweep.end();
 }

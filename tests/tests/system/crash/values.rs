@@ -41,11 +41,11 @@ impl SeenNonces {
 
 /// Creates secrets and versions, rotates the data key (which writes a snapshot), and stops the
 /// manager.
-async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) {
+async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces) {
     let running = Running::on(disk, scratch).await;
     let manager = &running.manager;
-    let draft = |at| NewSecret {
-        name: SecretName::parse(&format!("n{at}")).unwrap(),
+    let draft = |index| NewSecret {
+        name: SecretName::parse(&format!("n{index}")).unwrap(),
         labels: coffer_core::labels::Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
@@ -56,37 +56,37 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) 
     };
     let drafts = (0..VALUES).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();
-    let next = |at| NextVersion {
-        reference: format!("n{at}"),
+    let next_version = |index| NextVersion {
+        reference: format!("n{index}"),
         value: Plaintext::new(b"the same value".to_vec()),
         expected: None,
         is_object: false,
         expires: None,
     };
-    let next = (0..VALUES).map(next).collect();
+    let versions = (0..VALUES).map(next_version).collect();
     manager
-        .rotate_secrets(RequestContext::default(), Class::Secret, next, Readers::All, None)
+        .rotate_secrets(RequestContext::default(), Class::Secret, versions, Readers::All, None)
         .await
         .unwrap();
-    note_values(&running, drawn);
+    note_values(&running, nonces);
     manager.rotate_keys(Default::default()).await.unwrap();
     running.until_rotated().await;
-    note_values(&running, drawn);
+    note_values(&running, nonces);
     let view = manager.consensus().view();
     // Record the nonces of the cluster's own encrypted values. This cluster has no unlock key or
     // API root key, so those are skipped.
-    let own = Kind::OWN.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
-    own.for_each(|sealed| drawn.note(&sealed.nonce));
+    let cluster_values = Kind::OWN.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
+    cluster_values.for_each(|sealed| nonces.note(&sealed.nonce));
     running.stop().await;
-    drawn.look_at(disk);
+    nonces.look_at(disk);
 }
 
-fn note_values(running: &Running, drawn: &mut SeenNonces) {
+fn note_values(running: &Running, nonces: &mut SeenNonces) {
     let view = running.manager.consensus().view();
     for object in view.state.of_class(Class::Secret).iter() {
         // Skip the secrets that predate the copies, because they are identical in all of them.
         for version in object.versions.iter().filter(|_| object.name.to_string().starts_with('n')) {
-            drawn.note(&version.sealed.nonce);
+            nonces.note(&version.sealed.nonce);
         }
     }
 }
@@ -96,15 +96,15 @@ fn note_values(running: &Running, drawn: &mut SeenNonces) {
 async fn value_and_file_nonces_are_unique_across_disk_copies() {
     let scratch = Scratch::new();
     let image = cluster(&scratch).await;
-    let mut drawn = SeenNonces::default();
+    let mut nonces = SeenNonces::default();
     for name in [node::NAME, keyring::NAME] {
-        drawn.note(&image.get(name).unwrap()[16..40]);
+        nonces.note(&image.get(name).unwrap()[16..40]);
     }
     for _ in 0..RUNS {
-        run_once(&FaultyDisk::from(image.clone()), &scratch, &mut drawn).await;
+        run_once(&FaultyDisk::from(image.clone()), &scratch, &mut nonces).await;
     }
     // Besides the values, each run seals the root CA key, two tokens and three files.
-    let least = RUNS * (VALUES * 4 + 6);
-    println!("{} nonces and salts", drawn.0.len());
-    assert!(drawn.0.len() > least, "{} of {least}", drawn.0.len());
+    let min_count = RUNS * (VALUES * 4 + 6);
+    println!("{} nonces and salts", nonces.0.len());
+    assert!(nonces.0.len() > min_count, "{} of {min_count}", nonces.0.len());
 }

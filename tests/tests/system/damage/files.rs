@@ -13,23 +13,23 @@ use crate::damage::{assert_names, cluster, stopped_cluster};
 #[test]
 fn damaged_file_prevents_startup_and_is_reported() {
     let node = stopped_cluster();
-    let first = "log/0000000000000001.seg";
-    for (name, at) in [
+    let first_segment = "log/0000000000000001.seg";
+    for (name, offset) in [
         (disk_key::NAME, 40),
         (disk_key::NAME, 0),
         (node::NAME, 8),
         (node::NAME, 50),
         (keyring::NAME, 60),
-        (first, 20),
-        (first, 4096 + 100),
+        (first_segment, 20),
+        (first_segment, 4096 + 100),
         ("log/0000000000000002.seg", 2 * 4096 + 70),
         ("log.mark", 20),
         ("log.mark", 100),
     ] {
         let path = cluster(&node).join(name);
-        flip_in_file(&path, at);
-        refused(&node, name, at);
-        flip_in_file(&path, at);
+        flip_in_file(&path, offset);
+        refused(&node, name, offset);
+        flip_in_file(&path, offset);
     }
     // With the damage undone the daemon starts, so the failed starts changed nothing.
     let daemon = node.start();
@@ -74,30 +74,30 @@ fn missing_file_prevents_startup() {
         ("audit/0000000000000003.seg", "log/0000000000000003.seg is missing"),
     ] {
         let path = cluster(&node).join(name);
-        let aside = node.scratch().path("aside");
-        fs::rename(&path, &aside).unwrap();
-        let ended = Daemon::try_start(&node, node.cofferd()).err().expect("a file is missing");
-        assert_eq!(ended.status.code(), Some(1), "{name}: {}", ended.log);
-        assert!(ended.log.contains(text), "{name}: {}", ended.log);
-        fs::rename(&aside, &path).unwrap();
+        let moved_path = node.scratch().path("aside");
+        fs::rename(&path, &moved_path).unwrap();
+        let exit = Daemon::try_start(&node, node.cofferd()).err().expect("a file is missing");
+        assert_eq!(exit.status.code(), Some(1), "{name}: {}", exit.log);
+        assert!(exit.log.contains(text), "{name}: {}", exit.log);
+        fs::rename(&moved_path, &path).unwrap();
     }
     node.start().stop();
 }
 
 #[track_caller]
-fn refused(node: &Node, name: &str, at: usize) {
-    let case = format!("{name}, byte {at}");
-    let ended = Daemon::try_start(node, node.cofferd()).err();
-    let ended = ended.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
-    assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
-    let output = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
+fn refused(node: &Node, name: &str, offset: usize) {
+    let case = format!("{name}, byte {offset}");
+    let exit = Daemon::try_start(node, node.cofferd()).err();
+    let exit = exit.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
+    assert_eq!(exit.status.code(), Some(1), "{case}: {}", exit.log);
+    let output = exit.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
     assert_names(output, name, &case);
     assert!(!node.socket().exists(), "{case}: the socket should not exist");
 }
 
-fn flip_in_file(path: &Path, at: usize) {
+fn flip_in_file(path: &Path, offset: usize) {
     let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let offset = u64::try_from(at).unwrap();
+    let offset = u64::try_from(offset).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 0x10], offset).unwrap();

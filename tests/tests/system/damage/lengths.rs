@@ -26,11 +26,11 @@ fn with_little_memory(node: &Node) -> Command {
 }
 
 /// Returns the newest file in a directory that has the given suffix.
-fn newest(node: &Node, folder: &str, end: &str) -> String {
-    let names = fs::read_dir(cluster(node).join(folder)).unwrap().flatten();
+fn newest(node: &Node, dir: &str, suffix: &str) -> String {
+    let names = fs::read_dir(cluster(node).join(dir)).unwrap().flatten();
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
-    let newest = names.filter(|name| name.ends_with(end)).max();
-    format!("{folder}/{}", newest.expect("a matching file exists"))
+    let newest = names.filter(|name| name.ends_with(suffix)).max();
+    format!("{dir}/{}", newest.expect("a matching file exists"))
 }
 
 // Covers case 31 in docs/attacks.md.
@@ -43,32 +43,32 @@ fn huge_lengths_are_rejected_without_large_allocations() {
     let before = read(&node, "keyring");
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("the data key is rotated", || {
-        let now = read(&node, "keyring");
-        now != before && now.len() == before.len()
+        let current = read(&node, "keyring");
+        current != before && current.len() == before.len()
     });
     daemon.stop();
-    let first = "log/0000000000000001.seg";
+    let first_segment = "log/0000000000000001.seg";
     let snapshot = newest(&node, "snapshots", ".snap");
-    for (name, at) in
-        [("keyring", 12), ("node", 12), (first, 4096 + 4), (first, 8), (&snapshot, 48)]
+    for (name, offset) in
+        [("keyring", 12), ("node", 12), (first_segment, 4096 + 4), (first_segment, 8), (&snapshot, 48)]
     {
         let path = cluster(&node).join(name);
         let file = fs::File::options().read(true).write(true).open(path).unwrap();
         let mut true_length = [0; 4];
-        file.read_exact_at(&mut true_length, at).unwrap();
+        file.read_exact_at(&mut true_length, offset).unwrap();
         for length in LENGTHS {
-            let case = format!("{name}, offset {at}: {length}");
+            let case = format!("{name}, offset {offset}: {length}");
             if length.to_le_bytes() == true_length {
                 continue;
             }
-            file.write_all_at(&length.to_le_bytes(), at).unwrap();
-            let ended = Daemon::try_start(&node, with_little_memory(&node)).err();
-            let ended = ended.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
-            assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
-            let output = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
+            file.write_all_at(&length.to_le_bytes(), offset).unwrap();
+            let exit = Daemon::try_start(&node, with_little_memory(&node)).err();
+            let exit = exit.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
+            assert_eq!(exit.status.code(), Some(1), "{case}: {}", exit.log);
+            let output = exit.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
             assert_names(output, name.rsplit('/').next().unwrap(), &case);
         }
-        file.write_all_at(&true_length, at).unwrap();
+        file.write_all_at(&true_length, offset).unwrap();
     }
     Daemon::start(&node, with_little_memory(&node)).stop();
 }

@@ -10,16 +10,16 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
-    let follow = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = bad ] && exit 3; \
+    let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = bad ] && exit 3; \
          [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
-    let create = ["service", "create", "-d", "--name", "web", "--replicas", "3"];
-    let rest = ["--update-monitor", "6s", "--secret", "pw", "--", "sh", "-c", follow];
-    node.coffer(&[&create[..], &rest].concat()).assert_ok();
-    let reading = |what: &str| {
+    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "3"];
+    let rest = ["--update-monitor", "6s", "--secret", "pw", "--", "sh", "-c", script];
+    node.coffer(&[&create_args[..], &rest].concat()).assert_ok();
+    let count_reads = |value: &str| {
         let logs = node.coffer(&["service", "logs", "web"]).assert_ok();
-        logs.matches(&format!("reads {what}")).count()
+        logs.matches(&format!("reads {value}")).count()
     };
-    wait_until("all tasks read the first version", || reading("one") == 3);
+    wait_until("all tasks read the first version", || count_reads("one") == 3);
     let labels = || {
         node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"])
             .assert_ok()
@@ -27,9 +27,9 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
 
     node.coffer_reading(&["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two")
         .assert_ok();
-    wait_until("the canary reads the new version", || reading("two") == 1);
+    wait_until("the canary reads the new version", || count_reads("two") == 1);
     assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
-    wait_until("all tasks read the new version", || reading("two") == 3);
+    wait_until("all tasks read the new version", || count_reads("two") == 3);
     assert_eq!(labels(), "2 current\n1 previous\n");
 
     let run = node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad");
@@ -45,9 +45,9 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
         node.coffer(&["audit"]).assert_ok().contains("canary v3 failed")
     });
     assert!(node.coffer(&["status"]).assert_ok().contains("the last canary failed: secret pw"));
-    wait_until("the failed task is replaced", || reading("two") == 4);
-    let failed = node.coffer(&["service", "ps", "web"]).assert_ok();
-    assert_eq!(failed.matches("non-zero exit (3)").count(), 1, "{failed}");
+    wait_until("the failed task is replaced", || count_reads("two") == 4);
+    let tasks = node.coffer(&["service", "ps", "web"]).assert_ok();
+    assert_eq!(tasks.matches("non-zero exit (3)").count(), 1, "{tasks}");
 
     let args = ["secret", "rotate", "--canary", "1", "--wait", "pw", "-"];
     assert_eq!(node.coffer_reading(&args, b"four").code, Some(0));

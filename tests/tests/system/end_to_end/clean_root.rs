@@ -113,8 +113,8 @@ impl Machine {
         let mut pack = clean(Path::new("sh"));
         pack.args(["-ec", script, "sh"]).args(args);
         pack.env("DPKG_DEB_COMPRESSOR_TYPE", "none").current_dir(scratch.folder());
-        let packed = Run::of(&mut pack, b"");
-        assert_eq!(packed.code, Some(0), "{packed:?}");
+        let run = Run::of(&mut pack, b"");
+        assert_eq!(run.code, Some(0), "{run:?}");
 
         let log = File::create(scratch.path("log")).unwrap();
         let mut keeper = clean(Path::new("unshare"));
@@ -151,9 +151,9 @@ impl Machine {
     /// Runs a shell command inside the machine.
     pub(crate) fn try_run(&self, line: &str) -> Run {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
-        let mut enter = clean(Path::new("nsenter"));
-        enter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
-        Run::of(enter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
+        let mut nsenter = clean(Path::new("nsenter"));
+        nsenter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
+        Run::of(nsenter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
     }
 
     /// Runs a shell command that must succeed, and returns its output.
@@ -172,10 +172,10 @@ impl Machine {
     /// Lists all files, except those that the package is documented to leave and those that change
     /// on their own.
     fn files(&self) -> BTreeSet<String> {
-        let others =
+        let excluded =
             "-path /var/lib/coffer -o -path /var/cache -o -path /var/lib/apt -o -path /var/log";
-        let found = self.run(&format!("find / -xdev \\( {others} \\) -prune -o -print"));
-        found.lines().map(str::to_owned).collect()
+        let output = self.run(&format!("find / -xdev \\( {excluded} \\) -prune -o -print"));
+        output.lines().map(str::to_owned).collect()
     }
 }
 
@@ -209,8 +209,8 @@ fn package_scripts_handle_mounted_volumes_and_autolock() {
     let machine = Machine::for_test();
     let install = || machine.run("dpkg --install /media/later.deb 2>&1");
     install();
-    let created = machine.run("coffer cluster init --volumes --api-addr 127.0.0.1:2376");
-    assert!(created.contains("coffer cluster join --volumes --token "), "{created}");
+    let output = machine.run("coffer cluster init --volumes --api-addr 127.0.0.1:2376");
+    assert!(output.contains("coffer cluster join --volumes --token "), "{output}");
     assert!(machine.run("coffer access invite carl").contains("only from this machine"));
     machine.run("printf one | coffer secret create pw - && coffer volume create shop --secret pw");
     machine.run(MOUNT_VOLUME);
@@ -233,14 +233,14 @@ fn install_upgrade_and_purge(machine: &Machine) {
     );
     // Getting from a clean machine to a running secret takes five commands, including the one that
     // shows the service's logs.
-    let begun = Instant::now();
+    let start = Instant::now();
     machine.run("apt-get install -y /media/coffer.deb");
     machine.run("coffer cluster init");
     machine.run("printf one | coffer secret create pw -");
-    let create = "coffer service create -d --name web --secret pw -- sh -c";
-    machine.run(&format!("{create} '{reader}'"));
+    let create_command = "coffer service create -d --name web --secret pw -- sh -c";
+    machine.run(&format!("{create_command} '{reader}'"));
     machine.wait_for_log("reads one");
-    assert!(begun.elapsed() < FIRST_SECRET, "{:?}", begun.elapsed());
+    assert!(start.elapsed() < FIRST_SECRET, "{:?}", start.elapsed());
     assert!(machine.run("coffer status").ends_with("\nHealthy.\n"));
 
     let task = first_with_argument(&marker);
@@ -261,6 +261,6 @@ fn install_upgrade_and_purge(machine: &Machine) {
     machine.run("apt-get purge -y coffer");
     machine.run("test -d /var/lib/coffer/cluster && test ! -e /run/coffer");
     machine.run("! getent group coffer");
-    let left: Vec<_> = machine.files().symmetric_difference(&before).cloned().collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = machine.files().symmetric_difference(&before).cloned().collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }

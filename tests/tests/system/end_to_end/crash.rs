@@ -23,20 +23,20 @@ type Acknowledged = BTreeMap<String, String>;
 fn acknowledged_secrets_survive_a_kill_at_any_moment() {
     let node = Node::for_test();
     let mut daemon = node.start_cluster();
-    let mut all = Acknowledged::new();
+    let mut acknowledged = Acknowledged::new();
     for round in 0..ROUNDS {
-        all.extend(create_until_killed(&node, daemon, round));
+        acknowledged.extend(create_until_killed(&node, daemon, round));
         daemon = node.start();
         let stored = stored_secrets(&node);
-        for (name, id) in &all {
+        for (name, id) in &acknowledged {
             assert_eq!(stored.get(name), Some(id), "round {round}: {name} was acknowledged");
         }
         // Writes that were in flight during the kill may also have been stored.
-        let unheard = stored.len() - all.len();
-        assert!(unheard <= CLIENTS, "round {round}: {unheard} unacknowledged secrets");
-        all.extend(stored);
+        let unacknowledged = stored.len() - acknowledged.len();
+        assert!(unacknowledged <= CLIENTS, "round {round}: {unacknowledged} unacknowledged secrets");
+        acknowledged.extend(stored);
     }
-    read_back_sample(&node, &all);
+    read_back_sample(&node, &acknowledged);
     daemon.stop();
 }
 
@@ -46,9 +46,9 @@ fn create_until_killed(node: &Node, daemon: Daemon<'_>, round: usize) -> Acknowl
         let clients =
             (0..CLIENTS).map(|client| scope.spawn(move || create_secrets(node, round, client)));
         let clients: Vec<_> = clients.collect();
-        let before = format!("r{round}-");
+        let prefix = format!("r{round}-");
         wait_until("the first acknowledgment", || {
-            stored_secrets(node).keys().any(|name| name.starts_with(&before))
+            stored_secrets(node).keys().any(|name| name.starts_with(&prefix))
         });
         // This sleep randomizes the time of the kill. It does not wait for a condition.
         thread::sleep(Duration::from_micros(random_number() % WITHIN_MICROS));
@@ -76,22 +76,22 @@ fn value(name: &str) -> String {
 }
 
 fn stored_secrets(node: &Node) -> Acknowledged {
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.ID}}"]).assert_ok();
-    let pairs = listed.lines().filter_map(|line| line.split_once(' '));
+    let listing = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.ID}}"]).assert_ok();
+    let pairs = listing.lines().filter_map(|line| line.split_once(' '));
     pairs.map(|(name, id)| (name.to_owned(), id.to_owned())).collect()
 }
 
 /// Checks from a task that a sample of secrets from all rounds have the right values.
-fn read_back_sample(node: &Node, all: &Acknowledged) {
-    let step = all.len() / READ_BACK + 1;
-    let some: Vec<&String> = all.keys().step_by(step).collect();
+fn read_back_sample(node: &Node, secrets: &Acknowledged) {
+    let step = secrets.len() / READ_BACK + 1;
+    let sample: Vec<&String> = secrets.keys().step_by(step).collect();
     let mut args = vec!["service", "create", "-d", "--name", "reader"];
-    args.extend(some.iter().flat_map(|name| ["--secret", name.as_str()]));
+    args.extend(sample.iter().flat_map(|name| ["--secret", name.as_str()]));
     let script = "for f in /run/secrets/r*; do echo \"${f##*/}: $(cat $f)\"; done; echo done";
     args.extend(["--", "sh", "-c", script]);
     node.coffer(&args).assert_ok();
     let (out, _) = node.logs_with("reader", "done");
-    for name in some {
+    for name in sample {
         let line = format!("| {name}: {}", value(name));
         assert!(out.contains(&line), "{name} is not in:\n{out}");
     }

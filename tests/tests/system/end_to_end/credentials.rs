@@ -36,11 +36,11 @@ fn credentials(node: &Node) -> PathBuf {
 
 /// Requests a credential, as systemd does when it starts a unit.
 pub(crate) fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStream {
-    let own = format!("{}/unit/{unit}/{id}", random_name());
+    let socket_name = format!("{}/unit/{unit}/{id}", random_name());
     let kind = SocketType::STREAM;
     let flags = SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::UNIX, kind, flags, None).unwrap();
-    bind(&socket, &SocketAddrUnix::new_abstract_name(own.as_bytes()).unwrap()).unwrap();
+    bind(&socket, &SocketAddrUnix::new_abstract_name(socket_name.as_bytes()).unwrap()).unwrap();
     connect(&socket, &SocketAddrUnix::new(credentials(node)).unwrap()).unwrap();
     let stream = UnixStream::from(socket);
     stream.shutdown(Shutdown::Write).unwrap();
@@ -49,21 +49,21 @@ pub(crate) fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStrea
 }
 
 /// Returns the credential's contents, or `None` if the unit would fail to start.
-pub(crate) fn read_credential(mut unit: UnixStream) -> Option<String> {
-    let mut read = Vec::new();
-    if let Err(error) = unit.read_to_end(&mut read) {
+pub(crate) fn read_credential(mut stream: UnixStream) -> Option<String> {
+    let mut contents = Vec::new();
+    if let Err(error) = stream.read_to_end(&mut contents) {
         assert_ne!(error.kind(), io::ErrorKind::WouldBlock, "timed out waiting for the credential");
         return None;
     }
-    (read.len() <= UNIT_BYTES_MAX).then(|| String::from_utf8(read).unwrap())
+    (contents.len() <= UNIT_BYTES_MAX).then(|| String::from_utf8(contents).unwrap())
 }
 
 /// Creates a service whose task on this node is granted a secret. Returns the secret's ID.
 fn shop(node: &Node) -> String {
     let secret = node.secret("db-password", b"one");
-    let create = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
+    let create_args = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
     let command = ["--secret", "db-password", "--", "sleep", "1000"];
-    node.coffer(&[&create[..], &command].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &command].concat()).assert_ok();
     wait_until("the service's unit can read the secret", || {
         read_credential(request_credential(node, "shop.service", "db-password")).as_deref()
             == Some("one")
@@ -78,20 +78,20 @@ fn unit_reads_only_secrets_granted_to_its_service() {
     let daemon = node.start_cluster();
     node.secret("other", b"of nobody");
     let secret = shop(&node);
-    let reads = |unit: &str, id: &str| read_credential(request_credential(&node, unit, id));
-    assert_eq!(reads("shop@1.service", "db-password").as_deref(), Some("one"));
+    let read = |unit: &str, id: &str| read_credential(request_credential(&node, unit, id));
+    assert_eq!(read("shop@1.service", "db-password").as_deref(), Some("one"));
     for (unit, id) in [("shop.service", "other"), ("web.service", "db-password"), ("", "")] {
-        assert_eq!(reads(unit, id), None, "{unit} {id}");
+        assert_eq!(read(unit, id), None, "{unit} {id}");
     }
     node.coffer_reading(&["secret", "rotate", "db-password", "-"], b"two").assert_ok();
     wait_until("the next start reads the new version", || {
-        reads("shop.service", "db-password").as_deref() == Some("two")
+        read("shop.service", "db-password").as_deref() == Some("two")
     });
-    let own = format!("{secret} {} 0", std::process::id());
+    let expected = format!("{secret} {} 0", std::process::id());
     let format = ["--format", "{{.Object}} {{.PID}} {{.UID}}"];
     wait_until("the read is audited", || {
         let opens = node.coffer(&[&["audit", "opens", "-n", "1000"][..], &format].concat());
-        opens.stdout.lines().any(|line| line == own)
+        opens.stdout.lines().any(|line| line == expected)
     });
     daemon.stop();
 }
@@ -105,15 +105,15 @@ fn unit_reads_its_secret_after_promotion_and_demotion() {
     let id = cluster::add_worker(&node, &manager);
     manager.secret("db-password", b"initial");
     manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
-    let reads = || read_credential(request_credential(&node, "shop.service", "db-password"));
-    wait_until("the unit reads the secret", || reads().as_deref() == Some("initial"));
+    let read = || read_credential(request_credential(&node, "shop.service", "db-password"));
+    wait_until("the unit reads the secret", || read().as_deref() == Some("initial"));
     for change in ["promote", "demote"] {
         manager.coffer(&["node", change, &id]).assert_ok();
         manager
             .coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes())
             .assert_ok();
         wait_until("the unit reads the new version", || {
-            reads().expect("no start fails during the role change") == change
+            read().expect("no start fails during the role change") == change
         });
     }
 }
@@ -150,9 +150,9 @@ fn only_root_can_read_credentials() {
     let socket = credentials(&node);
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&socket, PermissionsExt::from_mode(0o666)).unwrap();
-    let somebody = Operator::of(&node);
+    let operator = Operator::of(&node);
     assert_eq!(
-        somebody.run_as(|node| read_credential(request_credential(
+        operator.run_as(|node| read_credential(request_credential(
             node,
             "shop.service",
             "db-password"
@@ -169,7 +169,7 @@ fn idle_units_do_not_block_others() {
     let node = node();
     let daemon = node.start_cluster();
     shop(&node);
-    let silent: Vec<_> =
+    let idle_streams: Vec<_> =
         (0..SILENT).map(|_| request_credential(&node, "nobody.service", "pw")).collect();
     let start = Instant::now();
     assert_eq!(
@@ -177,7 +177,7 @@ fn idle_units_do_not_block_others() {
         Some("one")
     );
     assert!(start.elapsed() < Duration::from_secs(20), "waited {:?}", start.elapsed());
-    drop(silent);
+    drop(idle_streams);
     daemon.stop();
 }
 
@@ -195,7 +195,7 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
     let accepted: Vec<String> = accepted.collect();
     let files = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
     let mut links = files.filter_map(|file| fs::read_link(file.path()).ok());
-    links.any(|link| accepted.iter().any(|one| link.to_str() == Some(one.as_str())))
+    links.any(|link| accepted.iter().any(|target| link.to_str() == Some(target.as_str())))
 }
 
 /// The daemon exits not only in a crash but on every upgrade. If a pending connection were simply
@@ -207,17 +207,17 @@ fn daemon_kill_never_yields_an_empty_credential() {
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["cluster", "init"]).assert_ok();
     // The service's tasks keep failing, so the credential request waits for the next task.
-    let create = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
-    node.coffer(&create).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
+    node.coffer(&create_args).assert_ok();
     wait_until("the service has a task on this node", || {
         node.coffer(&["service", "ps", "shop"]).stdout.contains("Rejected")
     });
-    let unit = request_credential(&node, "shop.service", "db-password");
+    let stream = request_credential(&node, "shop.service", "db-password");
     wait_until("the supervisor keeps the connection", || {
         has_connection(supervisor.pid(), &credentials(&node))
     });
     kill_daemon(&node);
-    assert_eq!(read_credential(unit), None);
+    assert_eq!(read_credential(stream), None);
     supervisor.stop();
     node.assert_nothing_runs();
 }

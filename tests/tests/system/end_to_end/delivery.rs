@@ -23,8 +23,8 @@ const READER: &str = "while :; do now=$(cat /run/secrets/pw) || echo failed; \
 fn start_reader(node: &Node, name: &str, isolation: &str) -> u32 {
     let marker = format!("{name}-of-{}", node.scratch().name());
     let script = format!("{READER} # {marker}");
-    let create = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
-    node.coffer_reading(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat(), b"")
+    let create_args = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
+    node.coffer_reading(&[&create_args[..], &[isolation, "--", "sh", "-c", &script]].concat(), b"")
         .assert_ok();
     wait_for("the task", || first_with_argument(&marker)).pid
 }
@@ -36,13 +36,13 @@ fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     let node = node();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
-    let from_outside = |pid: u32| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).ok();
-    for (isolation, seen_outside) in
+    let read_from_host = |pid: u32| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).ok();
+    for (isolation, expected) in
         [("strict", None), ("shared", None), ("memory", Some(b"one".to_vec()))]
     {
         let pid = start_reader(&node, isolation, isolation);
         node.logs_with(isolation, "reads one");
-        assert_eq!(from_outside(pid), seen_outside, "{isolation}");
+        assert_eq!(read_from_host(pid), expected, "{isolation}");
         let names = fs::read_dir(format!("/proc/{pid}/root/run/secrets")).map(Iterator::count);
         assert_eq!(names.is_ok(), isolation == "memory", "{isolation}");
     }
@@ -53,10 +53,10 @@ fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     }
     let versions = || node.coffer(&["secret", "versions", "pw"]).assert_ok();
     wait_until("all services are listed as holding version 2", || {
-        let shown = versions();
+        let listing = versions();
         ["strict", "shared", "memory"]
             .iter()
-            .all(|name| shown.lines().any(|line| line.starts_with('2') && line.contains(name)))
+            .all(|name| listing.lines().any(|line| line.starts_with('2') && line.contains(name)))
     });
     daemon.stop();
     node.assert_nothing_runs();
@@ -77,15 +77,15 @@ fn allowed_and_denied_opens_are_audited() {
         let output = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).assert_ok();
         output.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     };
-    let with = |outcome: &str| {
+    let wait_for_record = |outcome: &str| {
         wait_for(outcome, || records().into_iter().find(|record| record["Outcome"] == outcome))
     };
-    let opened = with("OK");
-    assert_eq!((opened["Object"].as_str(), opened["Version"].as_u64()), (Some(&*secret), Some(1)));
-    assert!(opened["Program"].as_str().unwrap().contains("cat"), "{opened}");
+    let record = wait_for_record("OK");
+    assert_eq!((record["Object"].as_str(), record["Version"].as_u64()), (Some(&*secret), Some(1)));
+    assert!(record["Program"].as_str().unwrap().contains("cat"), "{record}");
     let service = node.coffer(&["service", "inspect", "-f", "{{.ID}}", "web"]).word();
-    assert_eq!(opened["Service"].as_str(), Some(&*service));
-    assert_eq!(with("PermissionDenied")["UID"], 0);
+    assert_eq!(record["Service"].as_str(), Some(&*service));
+    assert_eq!(wait_for_record("PermissionDenied")["UID"], 0);
     let verdict = verify();
     assert!(verdict.contains("chain intact"), "{verdict}");
     let file = fs::read_to_string(node.state_dir().join("opens/opens.jsonl")).unwrap();
@@ -102,10 +102,10 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
         let format = "{{.CurrentState}}|{{.Error}}";
         node.coffer(&["service", "ps", "--no-trunc", "--format", format, name]).assert_ok()
     };
-    let check = ["--health-interval", "100ms", "--health-retries", "2", "--health-cmd"];
-    let create = |name: &'static str, test: &'static str, command: &'static str| {
-        let create = ["service", "create", "-d", "--restart-delay", "0s", "--name", name];
-        let args = [&create[..], &check, &[test, "--", "sh", "-c", command]].concat();
+    let health_flags = ["--health-interval", "100ms", "--health-retries", "2", "--health-cmd"];
+    let create = |name: &'static str, health_cmd: &'static str, command: &'static str| {
+        let create_args = ["service", "create", "-d", "--restart-delay", "0s", "--name", name];
+        let args = [&create_args[..], &health_flags, &[health_cmd, "--", "sh", "-c", command]].concat();
         node.coffer_reading(&args, b"").assert_ok();
     };
     create("late", "test -e /tmp/up", "sleep 0.1; echo soon; touch /tmp/up; sleep 1000");
@@ -137,34 +137,34 @@ fn task_without_free_descriptors_is_rejected_cleanly() {
     node.secret("pw", b"one");
     let pid = Pid::from_raw(daemon.pid().try_into().unwrap());
     let descriptors = || -> BTreeSet<u64> {
-        let open = fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap();
-        open.map(|one| one.unwrap().file_name().to_str().unwrap().parse().unwrap()).collect()
+        let entries = fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap();
+        entries.map(|entry| entry.unwrap().file_name().to_str().unwrap().parse().unwrap()).collect()
     };
-    let allow = |current: Option<u64>| {
+    let set_limit = |current: Option<u64>| {
         let maximum = getrlimit(Resource::Nofile).maximum;
         prlimit(pid, Resource::Nofile, Rlimit { current, maximum }).unwrap();
     };
     let before = descriptors();
-    let all = getrlimit(Resource::Nofile).maximum;
-    let create =
+    let max_limit = getrlimit(Resource::Nofile).maximum;
+    let create_args =
         ["service", "create", "-d", "--secret", "pw", "--restart-delay", "100ms", "--name", "web"];
-    let create = [&create[..], &["--", "sh", "-c", READER]].concat();
+    let create_args = [&create_args[..], &["--", "sh", "-c", READER]].concat();
     let tasks = || {
-        let shown = ["--no-trunc", "--format", "{{.CurrentState}} {{.Error}}", "web"];
-        node.coffer(&[&["service", "ps"], &shown[..]].concat()).stdout
+        let flags = ["--no-trunc", "--format", "{{.CurrentState}} {{.Error}}", "web"];
+        node.coffer(&[&["service", "ps"], &flags[..]].concat()).stdout
     };
     // Find a limit that lets the daemon accept the request but not start the task. It depends on
     // what else the daemon is doing.
     let is_refused = (2..20).rev().any(|spare| {
-        let taken = descriptors();
-        allow((0..).filter(|number| !taken.contains(number)).nth(spare));
-        let is_heard = node.coffer(&create).code == Some(0);
-        let has_begun = || ["Rejected", "Running"].iter().any(|state| tasks().contains(state));
-        if is_heard {
-            wait_until("the task is running or rejected", has_begun);
+        let used_fds = descriptors();
+        set_limit((0..).filter(|number| !used_fds.contains(number)).nth(spare));
+        let is_accepted = node.coffer(&create_args).code == Some(0);
+        let has_started = || ["Rejected", "Running"].iter().any(|state| tasks().contains(state));
+        if is_accepted {
+            wait_until("the task is running or rejected", has_started);
         }
         let listing = tasks();
-        allow(all);
+        set_limit(max_limit);
         let is_refused = listing.contains("Rejected") && listing.contains("open files");
         if !is_refused {
             node.coffer(&["service", "rm", "web"]);
@@ -192,21 +192,21 @@ fn nested_secrets_rotate_atomically_in_every_mode() {
         let line = format!("service create -d --name {name} --secret pw {flags} -- sh -c");
         node.coffer(&line.split(' ').chain([script]).collect::<Vec<_>>()).assert_ok();
     };
-    let kinds = ["strict", "shared", "memory"];
-    for kind in kinds {
-        create(kind, &format!("--isolation {kind} --secret source=pw,target=tls/a/key"));
+    let modes = ["strict", "shared", "memory"];
+    for mode in modes {
+        create(mode, &format!("--isolation {mode} --secret source=pw,target=tls/a/key"));
     }
     create("variable", "--secret source=pw,target=/run/secrets/tls/a/key,env=PW");
     node.logs_with("variable", "variable one");
-    for kind in kinds {
-        node.logs_with(kind, "reads oneone /run/secrets/tls/a/key");
+    for mode in modes {
+        node.logs_with(mode, "reads oneone /run/secrets/tls/a/key");
     }
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    for kind in kinds {
-        let (output, errors) = node.logs_with(kind, "reads twotwo /run/secrets/tls/a/key");
+    for mode in modes {
+        let (output, errors) = node.logs_with(mode, "reads twotwo /run/secrets/tls/a/key");
         assert!(
             output.matches("reads").count() == 2 && errors.is_empty(),
-            "{kind}: {output}{errors}"
+            "{mode}: {output}{errors}"
         );
     }
     daemon.stop();

@@ -24,14 +24,14 @@ fn dev_runs_the_demo_and_cleans_up() {
 #[ignore = "needs root: run .ci/run"]
 fn dev_works_for_an_unprivileged_user() {
     needs::root();
-    let as_somebody = |command: &mut Command| {
+    let drop_privileges = |command: &mut Command| {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     };
-    needs::user_namespaces(as_somebody);
+    needs::user_namespaces(drop_privileges);
     let scratch = Scratch::new();
     let (coffer, _) = binaries::installed(&scratch);
     let mut command = clean(&coffer);
-    as_somebody(&mut command);
+    drop_privileges(&mut command);
     run_demo(&scratch, &mut command, run_until_link);
 }
 
@@ -51,14 +51,14 @@ fn run_until_link(dev: &mut Command) -> String {
 
 /// Runs `coffer dev` with a runtime directory that is checked for leftovers afterward.
 fn run_demo(scratch: &Scratch, coffer: &mut Command, run: fn(&mut Command) -> String) {
-    let runtime = scratch.path("runtime");
-    std::fs::create_dir(&runtime).unwrap();
-    std::fs::set_permissions(&runtime, PermissionsExt::from_mode(0o700)).unwrap();
+    let runtime_dir = scratch.path("runtime");
+    std::fs::create_dir(&runtime_dir).unwrap();
+    std::fs::set_permissions(&runtime_dir, PermissionsExt::from_mode(0o700)).unwrap();
     if is_root() && coffer.get_program() != binaries::coffer() {
-        chown(&runtime, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
+        chown(&runtime_dir, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
     let before = processes::mounts();
-    let output = run(coffer.arg("dev").env("XDG_RUNTIME_DIR", &runtime));
+    let output = run(coffer.arg("dev").env("XDG_RUNTIME_DIR", &runtime_dir));
     let step = output.split_once("4. ").expect("the demo has four steps").1;
     assert!(step.contains("    | hello from coffer "), "{output}");
     if !output.contains("/dev/fuse is unavailable") {
@@ -68,8 +68,8 @@ fn run_demo(scratch: &Scratch, coffer: &mut Command, run: fn(&mut Command) -> St
         assert!(task == same_task && first != renewed, "{output}");
     }
     assert!(output.ends_with("Stopped. The temporary cluster has been removed.\n"), "{output}");
-    let left: Vec<_> = std::fs::read_dir(&runtime).unwrap().collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = std::fs::read_dir(&runtime_dir).unwrap().collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
     let running = processes::with_argument(scratch.name());
     assert!(running.is_empty(), "processes {running:?} still run");
     coffer_tests::wait_until_none("new mounts", || {

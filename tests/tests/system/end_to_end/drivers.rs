@@ -18,23 +18,23 @@ struct Plugin {
 impl Plugin {
     /// Starts a plugin that serves until the test process exits.
     fn start(node: &Node, name: &str) -> Self {
-        let folder = node.scratch().path("plugins");
-        fs::create_dir_all(&folder).unwrap();
-        let listener = UnixListener::bind(folder.join(format!("{name}.sock"))).unwrap();
+        let dir = node.scratch().path("plugins");
+        fs::create_dir_all(&dir).unwrap();
+        let listener = UnixListener::bind(dir.join(format!("{name}.sock"))).unwrap();
         let plugin = Self::default();
-        let own = plugin.clone();
+        let server = plugin.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                own.answer_one(BufReader::new(stream));
+                server.answer_one(BufReader::new(stream));
             }
         });
         plugin
     }
 
     fn answer_one(&self, mut reader: BufReader<UnixStream>) {
-        let mut first = String::new();
+        let mut request_line = String::new();
         let mut length = 0;
-        reader.read_line(&mut first).unwrap();
+        reader.read_line(&mut request_line).unwrap();
         loop {
             let mut line = String::new();
             reader.read_line(&mut line).unwrap();
@@ -46,19 +46,19 @@ impl Plugin {
         }
         let mut body = vec![0; length];
         reader.read_exact(&mut body).unwrap();
-        let answer = if first.contains("/Plugin.Activate") {
+        let response = if request_line.contains("/Plugin.Activate") {
             json!({"Implements": ["secretprovider"]})
         } else {
             self.asked.lock().unwrap().push(serde_json::from_slice(&body).unwrap());
             self.answer.lock().unwrap().clone()
         };
-        let answer = answer.to_string();
-        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", answer.len());
-        reader.get_mut().write_all((head + &answer).as_bytes()).unwrap();
+        let response = response.to_string();
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", response.len());
+        reader.get_mut().write_all((head + &response).as_bytes()).unwrap();
     }
 
-    fn set_response(&self, answer: Value) {
-        *self.answer.lock().unwrap() = answer;
+    fn set_response(&self, response: Value) {
+        *self.answer.lock().unwrap() = response;
     }
 }
 
@@ -66,8 +66,8 @@ impl Plugin {
 #[ignore = "slow: run .ci/run"]
 fn plugin_provides_and_refreshes_secret_values() {
     let node = Node::for_test();
-    let folder = node.scratch().path("plugins").display().to_string();
-    let node = node.with_environment(vec![("COFFERD_PLUGIN_DIR".to_owned(), folder)]);
+    let dir = node.scratch().path("plugins").display().to_string();
+    let node = node.with_environment(vec![("COFFERD_PLUGIN_DIR".to_owned(), dir)]);
     let plugin = Plugin::start(&node, "safe");
     let daemon = node.start_cluster();
     let create = |driver: &str, name: &str| {
@@ -76,10 +76,10 @@ fn plugin_provides_and_refreshes_secret_values() {
     // Base64 of "one" and "two".
     plugin.set_response(json!({"Value": "b25l"}));
     wait_until("the cluster supports drivers", || create("safe", "pw").code == Some(0));
-    let asked = json!({"SecretName": "pw", "SecretLabels": {"a": "b"}});
-    assert_eq!(plugin.asked.lock().unwrap().last(), Some(&asked));
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).assert_ok();
-    assert_eq!(listed, "pw safe\n");
+    let expected = json!({"SecretName": "pw", "SecretLabels": {"a": "b"}});
+    assert_eq!(plugin.asked.lock().unwrap().last(), Some(&expected));
+    let listing = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).assert_ok();
+    assert_eq!(listing, "pw safe\n");
     let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
     node.service("web", &["pw"], script);
     node.logs_with("web", "reads one");
@@ -87,9 +87,9 @@ fn plugin_provides_and_refreshes_secret_values() {
     plugin.set_response(json!({"Value": "dHdv"}));
     node.logs_with("web", "reads two");
     let versions = || node.coffer(&["secret", "versions", "-q", "pw"]).assert_ok();
-    let asked = || plugin.asked.lock().unwrap().len();
-    let before = asked();
-    wait_until("the plugin is called twice more", || asked() >= before + 2);
+    let request_count = || plugin.asked.lock().unwrap().len();
+    let before = request_count();
+    wait_until("the plugin is called twice more", || request_count() >= before + 2);
     assert_eq!(versions(), "2\n1\n");
     // A failing plugin leaves the current value in place.
     plugin.set_response(json!({"Err": "it is sealed"}));
@@ -104,9 +104,9 @@ fn plugin_provides_and_refreshes_secret_values() {
     // Plugin values are validated like user input, because a broken template would keep every task
     // from starting.
     plugin.set_response(json!({"Value": "b25l"}));
-    let template =
+    let template_args =
         ["secret", "create", "--driver", "safe", "--template-driver", "golang", "filled"];
-    node.coffer(&template).assert_ok();
+    node.coffer(&template_args).assert_ok();
     // Base64 of "{{ nosuch }}".
     plugin.set_response(json!({"Value": "e3sgbm9zdWNoIH19"}));
     let broken = node.coffer(&["secret", "rotate", "--fetch", "filled"]);
@@ -117,13 +117,13 @@ fn plugin_provides_and_refreshes_secret_values() {
     plugin.set_response(json!({"Value": "dHdv"}));
     assert_eq!(console.post("rotate", &[("name", "filled"), ("source", "driver")]).status, 303);
     drop(console);
-    let refreshed =
+    let create_args =
         ["secret", "create", "--driver", "safe", "--refresh", "1s", "--template-driver", "golang"];
     plugin.set_response(json!({"Value": "b25l"}));
-    node.coffer(&[&refreshed[..], &["by-itself"]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &["by-itself"]].concat()).assert_ok();
     plugin.set_response(json!({"Value": "e3sgbm9zdWNoIH19"}));
-    let before = asked();
-    wait_until("the plugin is called twice more", || asked() >= before + 2);
+    let before = request_count();
+    wait_until("the plugin is called twice more", || request_count() >= before + 2);
     assert_eq!(node.coffer(&["secret", "versions", "-q", "by-itself"]).assert_ok(), "1\n");
     daemon.stop();
 }

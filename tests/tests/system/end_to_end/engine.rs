@@ -16,13 +16,13 @@ fn serve(socket: &Path) {
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             // The request line is short enough to arrive in one read.
-            let mut question = [0; 4096];
-            let Ok(length @ 1..) = stream.read(&mut question) else { continue };
-            let is_ping = question[..length].starts_with(b"GET /_ping ");
+            let mut request = [0; 4096];
+            let Ok(length @ 1..) = stream.read(&mut request) else { continue };
+            let is_ping = request[..length].starts_with(b"GET /_ping ");
             let status = if is_ping { "200 OK" } else { "500 Internal Server Error" };
-            let answer =
+            let response =
                 format!("HTTP/1.1 {status}\r\nContent-Length: 2\r\nConnection: close\r\n\r\nOK");
-            stream.write_all(answer.as_bytes()).ok();
+            stream.write_all(response.as_bytes()).ok();
         }
     });
 }
@@ -40,37 +40,37 @@ fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
     let nodes = cluster::nodes::<2>();
     let [manager, worker] = nodes.map(with_engine);
     let daemon = manager.start_cluster();
-    let working = worker.start();
+    let worker_daemon = worker.start();
     cluster::join(&worker, &manager, &cluster::token(&manager, "worker")).assert_ok();
-    let silent = || {
+    let count_unresponsive = || {
         let versions = manager.coffer(&["node", "ls", "--format", "{{.EngineVersion}}"]).stdout;
         versions.matches(SILENT).count()
     };
-    wait_until("both nodes report the unreachable engine", || silent() == 2);
+    wait_until("both nodes report the unreachable engine", || count_unresponsive() == 2);
     let status = manager.coffer(&["status"]);
     assert_eq!(status.code, Some(2), "{status:?}");
     assert!(status.stdout.contains("the Docker Engine is not responding on "), "{status:?}");
     // The nodes share a hostname, so they are identified by ID.
-    let named = [&manager, &worker].map(|node| format!("{} (", cluster::id(node)));
-    assert!(named.iter().all(|name| status.stdout.contains(name)), "{status:?}");
-    let shown = manager.coffer(&["node", "inspect", "self"]).assert_ok();
-    assert!(shown.contains("the Docker Engine has not responded since 20"), "{shown}");
+    let names = [&manager, &worker].map(|node| format!("{} (", cluster::id(node)));
+    assert!(names.iter().all(|name| status.stdout.contains(name)), "{status:?}");
+    let output = manager.coffer(&["node", "inspect", "self"]).assert_ok();
+    assert!(output.contains("the Docker Engine has not responded since 20"), "{output}");
     manager
         .coffer(&["service", "create", "-d", "--mode", "global", "--name", "web", "x/y"])
         .assert_ok();
     // Plain commands still run on these nodes.
     let command = ["service", "create", "-d", "--mode", "global", "--name", "command", "--"];
     manager.coffer(&[&command[..], &["sleep", "1000"]].concat()).assert_ok();
-    let listed =
+    let services =
         || manager.coffer(&["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]).assert_ok();
-    wait_until("the command runs on both", || listed().contains("command 2/2"));
-    assert!(listed().contains("web 0/2"), "{}", listed());
+    wait_until("the command runs on both", || services().contains("command 2/2"));
+    assert!(services().contains("web 0/2"), "{}", services());
     let tasks = || manager.coffer(&["service", "ps", "-q", "web"]).stdout;
     assert_eq!(tasks(), "", "no task should be created only to be rejected");
     // Scheduling resumes automatically once the engine responds.
     serve(&worker.scratch().path("docker.sock"));
     wait_until("the worker gets a task", || !tasks().is_empty());
-    assert_eq!(silent(), 1);
-    working.stop();
+    assert_eq!(count_unresponsive(), 1);
+    worker_daemon.stop();
     daemon.stop();
 }

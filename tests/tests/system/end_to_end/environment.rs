@@ -18,21 +18,21 @@ fn digest(value: &str) -> String {
 /// Searches for a value in the environment and arguments of the daemon and all its descendants.
 fn assert_only_in_command_environment(daemon: &Daemon<'_>, value: &str) {
     let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
-    let holds = |pid: u32, what: &str| {
-        let text = fs::read(format!("/proc/{pid}/{what}")).unwrap_or_default();
+    let contains_value = |pid: u32, file: &str| {
+        let text = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
         String::from_utf8_lossy(&text).contains(value)
     };
-    let own = program(daemon.pid()).expect("the daemon is running");
-    let pids: Vec<u32> = daemon.family().iter().map(|one| one.pid).collect();
-    let named: Vec<_> = pids.iter().filter(|pid| holds(**pid, "cmdline")).collect();
-    assert!(named.is_empty(), "the value is in the arguments of {named:?}");
-    let (ours, commands): (Vec<u32>, Vec<u32>) =
-        pids.into_iter().partition(|pid| program(*pid).as_ref() == Some(&own));
-    assert!(ours.len() > 2, "expected the daemon and the task's two helpers: {ours:?}");
-    let ours: Vec<_> = ours.into_iter().filter(|pid| holds(*pid, "environ")).collect();
-    assert!(ours.is_empty(), "the value is in the environment of {ours:?}");
+    let daemon_exe = program(daemon.pid()).expect("the daemon is running");
+    let pids: Vec<u32> = daemon.family().iter().map(|process| process.pid).collect();
+    let leaking: Vec<_> = pids.iter().filter(|pid| contains_value(**pid, "cmdline")).collect();
+    assert!(leaking.is_empty(), "the value is in the arguments of {leaking:?}");
+    let (coffer_pids, commands): (Vec<u32>, Vec<u32>) =
+        pids.into_iter().partition(|pid| program(*pid).as_ref() == Some(&daemon_exe));
+    assert!(coffer_pids.len() > 2, "expected the daemon and the task's two helpers: {coffer_pids:?}");
+    let leaking: Vec<_> = coffer_pids.into_iter().filter(|pid| contains_value(*pid, "environ")).collect();
+    assert!(leaking.is_empty(), "the value is in the environment of {leaking:?}");
     assert!(
-        commands.into_iter().any(|pid| holds(pid, "environ")),
+        commands.into_iter().any(|pid| contains_value(pid, "environ")),
         "the command's environment should contain the value"
     );
 }
@@ -44,18 +44,18 @@ fn environment_secret_is_delivered_and_rotated() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     // The value ends in a newline, as from `echo`. The newline is not part of the password.
-    let made = node.coffer_reading(&["secret", "create", "pw", "-"], b"correct horse\n");
-    assert_eq!(made.code, Some(0), "{made:?}");
-    let create = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
+    let run = node.coffer_reading(&["secret", "create", "pw", "-"], b"correct horse\n");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
     let script = format!("{PRINT_DIGEST}; exec sleep 1000");
-    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", &digest("correct horse"));
     assert_only_in_command_environment(&daemon, "correct horse");
-    let shown = node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
-    assert!(shown.contains("Secrets       pw (env DB)\n"), "{shown}");
-    let shown = node.coffer(&["service", "inspect", "web"]).assert_ok();
-    let shown: Value = serde_json::from_str(&shown).unwrap();
-    let secret = shown.pointer("/0/Spec/TaskTemplate/ContainerSpec/Secrets/0/SecretEnv");
+    let output = node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
+    assert!(output.contains("Secrets       pw (env DB)\n"), "{output}");
+    let output = node.coffer(&["service", "inspect", "web"]).assert_ok();
+    let json: Value = serde_json::from_str(&output).unwrap();
+    let secret = json.pointer("/0/Spec/TaskTemplate/ContainerSpec/Secrets/0/SecretEnv");
     assert_eq!(secret.and_then(Value::as_str), Some("DB"));
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"battery staple").assert_ok();
     node.logs_with("web", &digest("battery staple"));
@@ -68,7 +68,7 @@ fn unusable_environment_secret_is_rejected_with_a_reason() {
     let daemon = node.start_cluster();
     node.secret("pw", b"correct horse");
     node.secret("key", b"a\0b");
-    for (more, expected) in [
+    for (extra_args, expected) in [
         (
             &["nginx:1.27"][..],
             "only commands can receive a secret in their environment: remove env=DB and have the container read /run/secrets/pw",
@@ -82,14 +82,14 @@ fn unusable_environment_secret_is_rejected_with_a_reason() {
             "the environment variable DB is set twice, at least once from a secret: remove one of them",
         ),
     ] {
-        let create = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
-        node.coffer(&[&create[..], more].concat()).refused_by_daemon(expected);
+        let create_args = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
+        node.coffer(&[&create_args[..], extra_args].concat()).refused_by_daemon(expected);
     }
     let run =
         |secret: &str| node.coffer(&["run", "--secret", secret, "--", "sh", "-c", PRINT_DIGEST]);
     assert_eq!(run("source=pw,env=DB").word(), digest("correct horse"));
     let refused = run("source=key,env=DB");
-    let why = "secret key cannot be an environment variable: it contains a NUL byte";
-    assert!(refused.code == Some(125) && refused.stderr.contains(why), "{refused:?}");
+    let reason = "secret key cannot be an environment variable: it contains a NUL byte";
+    assert!(refused.code == Some(125) && refused.stderr.contains(reason), "{refused:?}");
     daemon.stop();
 }

@@ -30,15 +30,15 @@ const CONTAINER: &str = "trap 'exit 0' TERM; sleep 1000 & wait";
 /// Returns the name and text of every guide.
 fn guides() -> Vec<(String, String)> {
     let root = binaries::source_tree();
-    let folders = ["", "tutorials", "how-to", "reference", "explanation"];
-    let docs = folders.iter().flat_map(|name| fs::read_dir(root.join("docs").join(name)).unwrap());
+    let dirs = ["", "tutorials", "how-to", "reference", "explanation"];
+    let docs = dirs.iter().flat_map(|name| fs::read_dir(root.join("docs").join(name)).unwrap());
     let docs = docs.map(|entry| entry.unwrap().path());
-    let guides = docs.filter(|path| path.extension().is_some_and(|kind| kind == "md"));
-    let named = |path: PathBuf| {
+    let guides = docs.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let read_guide = |path: PathBuf| {
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         (name, fs::read_to_string(path).unwrap())
     };
-    guides.chain([root.join("README.md")]).map(named).collect()
+    guides.chain([root.join("README.md")]).map(read_guide).collect()
 }
 
 /// A guide's requirements. Each kind has its own test, so that the gate need not download every
@@ -78,8 +78,8 @@ fn shell(scratch: &Scratch, host: &str, number: usize, engine: Option<&Engine>) 
     shell.args(["--mount", "--uts", "bash"]).arg(script).arg(number.to_string());
     shell.arg(binaries::programs()).arg(socket).current_dir(scratch.folder());
     if let Some(client) = engine.map(Engine::client) {
-        let folder = Path::new(client.get_program()).parent().unwrap().display();
-        shell.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap()));
+        let dir = Path::new(client.get_program()).parent().unwrap().display();
+        shell.env("PATH", format!("{dir}:{}", std::env::var("PATH").unwrap()));
     }
     shell.env_remove("DOCKER_HOST").env_remove("DOCKER_CONFIG");
     let screen = File::options().create(true).append(true).open(scratch.path(SCREEN)).unwrap();
@@ -90,15 +90,15 @@ fn shell(scratch: &Scratch, host: &str, number: usize, engine: Option<&Engine>) 
 /// Replaces each word that ends in `...` with the last output word that has the same prefix. This
 /// is how a reader copies tokens and keys.
 fn fill_placeholders(text: &str, screen: &str) -> String {
-    let paste = |word: &str| {
-        let start = word.trim_end().strip_suffix("...").filter(|start| start.len() > 3)?;
-        let shown = screen.split_whitespace().rev();
-        let found =
-            shown.filter(|shown| !shown.ends_with("...")).find(|shown| shown.starts_with(start))?;
-        Some(word.replace(word.trim_end(), found))
+    let fill = |word: &str| {
+        let prefix = word.trim_end().strip_suffix("...").filter(|prefix| prefix.len() > 3)?;
+        let screen_words = screen.split_whitespace().rev();
+        let replacement =
+            screen_words.filter(|candidate| !candidate.ends_with("...")).find(|candidate| candidate.starts_with(prefix))?;
+        Some(word.replace(word.trim_end(), replacement))
     };
     let words = text.split_inclusive(char::is_whitespace);
-    words.map(|word| paste(word).unwrap_or_else(|| word.to_owned())).collect()
+    words.map(|word| fill(word).unwrap_or_else(|| word.to_owned())).collect()
 }
 
 impl GuideRunner {
@@ -108,7 +108,7 @@ impl GuideRunner {
         let hosts = Hosts::for_test(count);
         needs::programs(&["curl", "openssl", "python3", "ssh-keygen"]);
         programs::install(&scratch, needs);
-        let start = |at: usize| shell(&scratch, &hosts.host(at), at + 1, engine);
+        let start = |index: usize| shell(&scratch, &hosts.host(index), index + 1, engine);
         let shells = (0..count).map(start).collect();
         Self { name, scratch, hosts, shells }
     }
@@ -119,38 +119,38 @@ impl GuideRunner {
 
     /// Runs a script in a host's shell and waits for it to finish.
     fn run_script(&mut self, Script { host, line, text }: &Script) {
-        let place = format!("{}:{line}", self.name);
+        let location = format!("{}:{line}", self.name);
         let file = self
             .scratch
-            .file(&format!("{place}@{host}"), fill_placeholders(text, &self.screen()).as_bytes());
+            .file(&format!("{location}@{host}"), fill_placeholders(text, &self.screen()).as_bytes());
         let shell = &mut self.shells[host - 1];
         writeln!(shell.stdin.as_mut().unwrap(), "{}", file.display()).unwrap();
-        let done = self.scratch.path(&format!("{place}@{host}.done"));
-        wait_until(&format!("{place} is done"), || {
+        let done_file = self.scratch.path(&format!("{location}@{host}.done"));
+        wait_until(&format!("{location} is done"), || {
             assert!(
                 shell.try_wait().unwrap().is_none(),
-                "{place} failed; see the end of the output"
+                "{location} failed; see the end of the output"
             );
-            done.exists()
+            done_file.exists()
         });
     }
 
     /// Returns whether `coffer status` reports healthy, for each host that is in a cluster.
     fn healths(&self) -> Vec<bool> {
-        let look = |shell: &Child| {
+        let check_health = |shell: &Child| {
             let socket = format!("unix:///proc/{}/root/run/coffer/coffer.sock", shell.id());
             let mut coffer = clean(&binaries::coffer());
             let run = Run::of(coffer.arg("-H").arg(socket).arg("status"), b"");
             matches!(run.code, Some(0 | 2)).then(|| run.stdout.contains("\nHealthy."))
         };
-        self.shells.iter().filter_map(look).collect()
+        self.shells.iter().filter_map(check_health).collect()
     }
 
     /// Waits until all hosts are healthy or, if `is_healthy` is false, until at least one is not.
     fn wait_for_health(&self, line: usize, is_healthy: bool) {
         wait_until(&format!("{}:{line}: healthy: {is_healthy}", self.name), || {
-            let all = self.healths();
-            !all.is_empty() && all.iter().all(|one| *one) == is_healthy
+            let healths = self.healths();
+            !healths.is_empty() && healths.iter().all(|healthy| *healthy) == is_healthy
         });
     }
 
@@ -161,10 +161,10 @@ impl GuideRunner {
                 GuideStep::File { name, text } => {
                     self.scratch.file(name, text.as_bytes());
                 }
-                GuideStep::Before(typed) => self.run_script(typed),
-                GuideStep::Block { typed, is_healthy } => {
-                    self.run_script(typed);
-                    self.wait_for_health(typed.line, *is_healthy);
+                GuideStep::Before(script) => self.run_script(script),
+                GuideStep::Block { typed: script, is_healthy } => {
+                    self.run_script(script);
+                    self.wait_for_health(script.line, *is_healthy);
                 }
                 GuideStep::NotRun { .. } | GuideStep::Needs(_) => {}
             }
@@ -181,13 +181,13 @@ impl Drop for GuideRunner {
             eprintln!("{}:\n{}", self.name, self.screen());
         }
         // Kill every process on these hosts, no matter what started it.
-        for at in 0..self.shells.len() {
-            let pids = format!("ip netns pids {}", self.hosts.host(at));
+        for index in 0..self.shells.len() {
+            let pids = format!("ip netns pids {}", self.hosts.host(index));
             let kill = format!("{pids} | xargs -r kill -9; {pids}");
             let is_empty =
                 || Run::of(clean(Path::new("sh")).args(["-c", &kill]), b"").stdout.is_empty();
-            let mut looks = 0..500;
-            while looks.next().is_some() && !is_empty() {
+            let mut attempts = 0..500;
+            while attempts.next().is_some() && !is_empty() {
                 thread::sleep(Duration::from_millis(10));
             }
         }
@@ -199,11 +199,11 @@ impl Drop for GuideRunner {
 
 /// Runs all guides of one kind. They run in parallel because they mostly wait.
 fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
-    let wanted = |(_, text): &(String, String)| GuideKind::of(text) == kind;
+    let is_kind = |(_, text): &(String, String)| GuideKind::of(text) == kind;
     let mut runners = Vec::new();
-    for (name, text) in guides().into_iter().filter(wanted) {
+    for (name, text) in guides().into_iter().filter(is_kind) {
         let steps = read(&text);
-        let Some(count) = steps.iter().filter_map(GuideStep::typed).map(|typed| typed.host).max()
+        let Some(count) = steps.iter().filter_map(GuideStep::typed).map(|script| script.host).max()
         else {
             continue;
         };
@@ -234,16 +234,16 @@ fn client_guides_work_as_written() {
 
 /// Returns the words that look like image names, such as `nginx:1.27`.
 fn images(text: &str) -> BTreeSet<&str> {
-    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "./:_-".contains(letter);
+    let is_part = |c: char| c.is_ascii_alphanumeric() || "./:_-".contains(c);
     let is_image = |word: &&str| {
         word.rsplit_once(':').is_some_and(|(name, tag)| {
-            let is_name = name.starts_with(|first: char| first.is_ascii_lowercase());
+            let is_name = name.starts_with(|c: char| c.is_ascii_lowercase());
             let is_tag =
-                tag.starts_with(|first: char| first.is_ascii_digit()) && !tag.contains('/');
+                tag.starts_with(|c: char| c.is_ascii_digit()) && !tag.contains('/');
             is_name && !name.contains(':') && is_tag
         })
     };
-    text.split(|letter: char| !is_part(letter)).filter(is_image).collect()
+    text.split(|c: char| !is_part(c)).filter(is_image).collect()
 }
 
 #[test]
@@ -269,35 +269,35 @@ fn container_guides_work_as_written() {
 /// Each skipped code block must give a reason, and any test named in that reason must exist.
 #[test]
 fn few_guide_blocks_are_skipped() {
-    let mut all = Vec::new();
+    let mut skipped = Vec::new();
     for (name, text) in guides() {
         for step in read(&text) {
-            let GuideStep::NotRun { line, why } = step else { continue };
-            for test in why.split([' ', ',']).filter(|word| word.matches('_').count() > 2) {
+            let GuideStep::NotRun { line, why: reason } = step else { continue };
+            for test in reason.split([' ', ',']).filter(|word| word.matches('_').count() > 2) {
                 let mut grep = clean(Path::new("grep"));
                 grep.args(["-rqF", "--include=*.rs", &format!("fn {test}()"), "tests/tests"]);
-                let found = Run::of(grep.current_dir(binaries::source_tree()), b"");
-                assert_eq!(found.code, Some(0), "{name}:{line} names {test}, which does not exist");
+                let run = Run::of(grep.current_dir(binaries::source_tree()), b"");
+                assert_eq!(run.code, Some(0), "{name}:{line} names {test}, which does not exist");
             }
-            all.push(format!("{name}:{line}: {why}"));
+            skipped.push(format!("{name}:{line}: {reason}"));
         }
     }
-    println!("{}", all.join("\n"));
-    assert!(all.len() <= NOT_RUN_MAX, "{} blocks are not run:\n{}", all.len(), all.join("\n"));
+    println!("{}", skipped.join("\n"));
+    assert!(skipped.len() <= NOT_RUN_MAX, "{} blocks are not run:\n{}", skipped.len(), skipped.join("\n"));
 }
 
 /// Checks the inline commands in the prose, including their flags.
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn commands_named_in_guides_exist() {
-    let mut wrong = Vec::new();
+    let mut invalid = Vec::new();
     for (name, text) in guides() {
         let prose: String = text.split("```").step_by(2).collect();
-        let named =
-            prose.split('`').skip(1).step_by(2).filter(|named| named.starts_with("coffer "));
+        let commands =
+            prose.split('`').skip(1).step_by(2).filter(|invocation| invocation.starts_with("coffer "));
         // Skip formats.md, where strings that start with "coffer " are key-derivation labels.
-        for named in named.filter(|_| name != "formats.md") {
-            let words = named.split_whitespace().skip(1).take_while(|word| *word != "--");
+        for invocation in commands.filter(|_| name != "formats.md") {
+            let words = invocation.split_whitespace().skip(1).take_while(|word| *word != "--");
             let words = words.map(|word| word.trim_matches('\''));
             let words: Vec<&str> = words.filter(|word| word.is_ascii()).collect();
             let command = words.iter().take_while(|word| !word.starts_with('-'));
@@ -305,11 +305,11 @@ fn commands_named_in_guides_exist() {
             let mut flags = words.iter().filter(|word| word.starts_with("--"));
             let is_known = |flag: &&str| help.stdout.contains(flag.split('=').next().unwrap());
             if help.code != Some(0) || !flags.all(is_known) {
-                wrong.push(format!("{name}: {named}"));
+                invalid.push(format!("{name}: {invocation}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(invalid.is_empty(), "{}", invalid.join("\n"));
 }
 
 #[test]

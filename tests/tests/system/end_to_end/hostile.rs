@@ -34,14 +34,14 @@ print("threads:", count, flush=True)
 fn node_with(environment: &[(&str, &str)]) -> Node {
     needs::root();
     needs::programs(&["/usr/bin/python3"]);
-    let own = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Node::for_test().with_address().with_environment(own.collect())
+    let variables = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    Node::for_test().with_address().with_environment(variables.collect())
 }
 
-/// Starts the daemon, and checks that its log does not contain `lack`.
-fn started<'a>(node: &'a Node, lack: &str) -> Daemon<'a> {
+/// Starts the daemon, and checks that its log does not contain `warning`.
+fn started<'a>(node: &'a Node, warning: &str) -> Daemon<'a> {
     let daemon = node.start_cluster();
-    assert!(!daemon.log().contains(lack), "this machine lacks a feature:\n{}", daemon.log());
+    assert!(!daemon.log().contains(warning), "this machine lacks a feature:\n{}", daemon.log());
     daemon
 }
 
@@ -63,9 +63,9 @@ fn assert_outcomes(node: &Node, attempts: &[(String, &str)]) {
     let mut args = vec!["run", "--", "python3", "-c", TRY_EACH];
     args.extend(attempts.iter().map(|(attempt, _)| attempt.as_str()));
     let output = node.coffer(&args).assert_ok();
-    let ends: Vec<_> =
+    let outcomes: Vec<_> =
         attempts.iter().map(|(attempt, _)| attempt.clone()).zip(output.lines()).collect();
-    assert_eq!(ends, attempts);
+    assert_eq!(outcomes, attempts);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn assert_outcomes(node: &Node, attempts: &[(String, &str)]) {
 fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
     let node = node_with(&[]);
     let _daemon = started(&node, "no seccomp filter");
-    let syscall = |number, first: i32| format!("call(libc.syscall({number}, {first}, 0, 0, 0, 0))");
+    let syscall = |number, arg: i32| format!("call(libc.syscall({number}, {arg}, 0, 0, 0, 0))");
     assert_outcomes(
         &node,
         &[
@@ -106,8 +106,8 @@ fn task_is_blocked_from_node_port_but_not_others() {
     // The daemon's own flag takes precedence, but the cluster's port is reserved as well.
     node.coffer(&["cluster", "update", "--api-addr", "2375"]).assert_ok();
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
-    let other = TcpListener::bind((host, 0)).unwrap();
-    let other = other.local_addr().unwrap().port();
+    let listener = TcpListener::bind((host, 0)).unwrap();
+    let other_port = listener.local_addr().unwrap().port();
     assert_outcomes(
         &node,
         &[
@@ -119,7 +119,7 @@ fn task_is_blocked_from_node_port_but_not_others() {
             ("socket().bind(('127.0.0.77', 2376))".into(), "EPERM"),
             ("socket().bind(('127.0.0.77', 2375))".into(), "EPERM"),
             (format!("socket().connect(('{api}', 2376))"), "ok"),
-            (format!("socket().connect(('{host}', {other}))"), "ok"),
+            (format!("socket().connect(('{host}', {other_port}))"), "ok"),
             ("create_server(('', 0))".into(), "ok"),
         ],
     );
@@ -131,8 +131,8 @@ fn fork_bomb_and_memory_hog_are_contained() {
     let node = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]);
     let daemon = started(&node, "tasks are not limited");
     node.secret("pw", b"before");
-    let reads = ["sh", "-c", "while sleep 0.2; do cat /run/secrets/pw; echo; done"];
-    start_once(&node, "neighbour", "--secret pw", &reads);
+    let reader = ["sh", "-c", "while sleep 0.2; do cat /run/secrets/pw; echo; done"];
+    start_once(&node, "neighbour", "--secret pw", &reader);
     node.logs_with("neighbour", "before");
 
     let bomb = "import os\nwhile True:\n try: os.fork()\n except OSError: os.write(1, b'full\\n'); os.execlp('sleep', 'sleep', '1000')";
@@ -166,20 +166,20 @@ fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
         assert!(node.logs_with(name, "threads:").0.contains(expected), "{name}");
     }
     // Check only a lower bound on the elapsed time, which also holds on a busy machine.
-    let spins = "import time\nbegan, end = time.time(), time.process_time() + 0.3\n\
+    let script = "import time\nbegan, end = time.time(), time.process_time() + 0.3\n\
                  while time.process_time() < end: pass\nprint('is slowed:', time.time() - began > 0.8)";
-    start_once(&node, "slow", "--limit-cpu 0.25", &["python3", "-c", spins]);
+    start_once(&node, "slow", "--limit-cpu 0.25", &["python3", "-c", script]);
     assert!(node.logs_with("slow", "is slowed:").0.contains("True"));
     let limits = node.coffer(&["service", "inspect", "slow"]).assert_ok();
     assert!(limits.contains("\"NanoCPUs\": 250000000"), "{limits}");
     let limits = node.coffer(&["service", "inspect", "--pretty", "slow"]).assert_ok();
     assert!(limits.contains("Limits        0.25 CPUs\n"), "{limits}");
 
-    let own = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).assert_ok();
-    let all = own.split('/').find(|part| part.starts_with("coffer-tasks-")).unwrap();
+    let cgroup = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).assert_ok();
+    let parent_cgroup = cgroup.split('/').find(|part| part.starts_with("coffer-tasks-")).unwrap();
     wait_until("no cgroup is left", || {
         let mut find = Command::new("find");
-        find.args(["/sys/fs/cgroup", "-name", all]).output().unwrap().stdout.is_empty()
+        find.args(["/sys/fs/cgroup", "-name", parent_cgroup]).output().unwrap().stdout.is_empty()
     });
 }
 
@@ -204,15 +204,15 @@ fn task_holding_its_pipe_lock_does_not_block_daemon() {
     let node = node_with(&[]);
     let daemon = node.start_cluster();
     // Each line wakes the daemon's reader, which then finds the pipe locked by the next `splice`.
-    let holds = "import os, socket, threading\n\
+    let script = "import os, socket, threading\n\
                  def hold(out):\n\
                  \x20a, b = socket.socketpair(); b.send(b'x\\n')\n\
                  \x20while True: os.splice(a.fileno(), out, 10)\n\
                  for out in 1, 2: threading.Thread(target=hold, args=[out]).start()";
-    start_once(&node, "holder", "--replicas 4", &["python3", "-c", holds]);
+    start_once(&node, "holder", "--replicas 4", &["python3", "-c", script]);
     let threads = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     wait_until("all tasks hold their locks", || {
-        daemon.family().iter().filter(|one| is_python(one.pid) && threads(one.pid) == 3).count()
+        daemon.family().iter().filter(|process| is_python(process.pid) && threads(process.pid) == 3).count()
             == 4
     });
     node.secret("pw", b"the daemon answers");

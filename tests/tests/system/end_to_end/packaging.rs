@@ -21,12 +21,12 @@ fn make(target: &str, root: &Path) -> String {
 /// Returns the relative paths of all files under a directory.
 fn files(root: &Path) -> BTreeSet<PathBuf> {
     let mut files = BTreeSet::new();
-    let mut open = vec![root.to_owned()];
-    while let Some(directory) = open.pop() {
+    let mut pending = vec![root.to_owned()];
+    while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                open.push(path);
+                pending.push(path);
             } else {
                 files.insert(path.strip_prefix(root).unwrap().to_owned());
             }
@@ -60,10 +60,10 @@ fn uninstall_removes_exactly_what_was_installed() {
     }
     let page = fs::read_to_string(root.join("usr/local/share/man/man8/cofferd.8")).unwrap();
     assert!(page.contains("\\-\\-state\\-dir <DIR>"), "{page}");
-    let other = "usr/local/share/man/man1/coffer-of-others.1";
-    fs::write(root.join(other), "").unwrap();
+    let foreign_file = "usr/local/share/man/man1/coffer-of-others.1";
+    fs::write(root.join(foreign_file), "").unwrap();
     assert_eq!(make("uninstall", root), "");
-    assert_eq!(files(root), BTreeSet::from([PathBuf::from(other)]));
+    assert_eq!(files(root), BTreeSet::from([PathBuf::from(foreign_file)]));
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn uninstall_keeps_settings_and_state() {
     make("install", root);
     let output = make("uninstall", root);
     assert_eq!(fs::read_to_string(&settings).unwrap(), "COFFERD_LOG_LEVEL=debug\n");
-    for kept in [settings, state] {
-        assert!(kept.exists(), "{}", kept.display());
-        assert!(output.contains(&format!("{} was kept", kept.display())), "{output}");
+    for path in [settings, state] {
+        assert!(path.exists(), "{}", path.display());
+        assert!(output.contains(&format!("{} was kept", path.display())), "{output}");
     }
 }
 
@@ -91,18 +91,18 @@ fn tasks_work_with_the_systemd_units_capabilities() {
     needs::root();
     let node = Node::for_test();
     let unit = fs::read_to_string(source_tree().join("packaging/coffer.service")).unwrap();
-    let taken = unit.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=~"));
-    let taken = taken.unwrap().to_lowercase().replace("cap_", "-").replace(' ', ",");
+    let dropped_caps = unit.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=~"));
+    let dropped_caps = dropped_caps.unwrap().to_lowercase().replace("cap_", "-").replace(' ', ",");
     let supervisor = node.supervisor();
     let mut command = clean(Path::new("setpriv"));
-    command.args(["--bounding-set", &taken, "--inh-caps", &taken]);
+    command.args(["--bounding-set", &dropped_caps, "--inh-caps", &dropped_caps]);
     command.arg(supervisor.get_program()).args(supervisor.get_args());
     let daemon = Daemon::start(&node, command);
     node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"value");
-    let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
     let script = "cat /run/secrets/pw; echo; exec sleep 1000";
-    node.coffer(&[&create[..], &[script]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     node.logs_with("web", "value");
     daemon.stop();
     node.assert_nothing_runs();
@@ -127,8 +127,8 @@ fn package(scratch: &Scratch) -> String {
     let mut pack = clean(&source_tree().join("packaging/deb"));
     pack.arg("all").arg(scratch.folder());
     pack.arg(format!("PROGRAMS={}", scratch.path("programs").display()));
-    let packed = Run::of(&mut pack, b"");
-    assert_eq!(packed.code, Some(0), "{packed:?}");
+    let run = Run::of(&mut pack, b"");
+    assert_eq!(run.code, Some(0), "{run:?}");
     let name = format!("coffer_{}_all.deb", env!("CARGO_PKG_VERSION"));
     scratch.path(&name).display().to_string()
 }
@@ -162,10 +162,10 @@ fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (Stri
     let run = Run::of(&mut dpkg, b"");
     assert_eq!(run.code, Some(0), "{run:?}");
     let calls = fs::read_to_string(scratch.path("calls")).unwrap();
-    let verb = |line: &str| {
+    let verb_of = |line: &str| {
         line.strip_suffix(" coffer.service")?.split(' ').next_back().map(str::to_owned)
     };
-    let verbs = calls.lines().filter_map(verb);
+    let verbs = calls.lines().filter_map(verb_of);
     let verbs =
         verbs.filter(|verb| ["start", "stop", "restart", "reload"].contains(&verb.as_str()));
     (run.stderr, verbs.collect())
@@ -194,8 +194,8 @@ fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     assert_eq!(dpkg(&scratch, &["--remove", "coffer"], &[]).1, ["stop"]);
     assert!(settings.exists() && !root.join("usr/bin/cofferd").exists());
     assert_eq!(install(), ["start"]);
-    let (output, done) = dpkg(&scratch, &["--purge", "coffer"], &[]);
-    assert_eq!(done, ["stop"]);
+    let (output, actions) = dpkg(&scratch, &["--purge", "coffer"], &[]);
+    assert_eq!(actions, ["stop"]);
     assert!(output.contains(&format!("{} was kept", state.display())), "{output}");
     assert!(state.exists() && !settings.exists() && !has_group());
 

@@ -63,15 +63,15 @@ fn rollback_during_a_canary_restores_the_working_password() {
     node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("db", b"one");
     node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
-    let create = ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
+    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
     let rest = ["--update-monitor", "1h", "--", "sh", "-c", CLIENT, MOUNT_POINT, &address];
-    node.coffer(&[&create[..], &rest].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &rest].concat()).assert_ok();
     let count =
         |text: &str| node.coffer(&["service", "logs", "web"]).assert_ok().matches(text).count();
     wait_until("all tasks log in", || count("accepted two") == 3);
 
-    let canary = ["secret", "rotate", "--canary", "1", "--detach", "db", "-"];
-    node.coffer_reading(&canary, b"three").assert_ok();
+    let canary_args = ["secret", "rotate", "--canary", "1", "--detach", "db", "-"];
+    node.coffer_reading(&canary_args, b"three").assert_ok();
     wait_until("the canary is refused", || count("refused three") == 1);
     let rollback = || node.coffer(&["secret", "rollback", "db"]);
     assert_eq!(rollback().assert_ok(), "db: v3 -> v2 (canary aborted)\n");

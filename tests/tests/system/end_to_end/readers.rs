@@ -17,8 +17,8 @@ fn reads_are_summarized_by_reader_and_version() {
         node.coffer(&["secret", "read", "pw"]).assert_ok();
     }
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    let mut by_sudo = node.coffer_command(&["secret", "read", "pw"]);
-    Run::of(by_sudo.env("SUDO_UID", "65534"), b"").assert_ok();
+    let mut sudo_read = node.coffer_command(&["secret", "read", "pw"]);
+    Run::of(sudo_read.env("SUDO_UID", "65534"), b"").assert_ok();
     wait_until("all reads are counted", || {
         let lines = readers(&node, "{{.Access}} {{.Version}} {{.Times}}").stdout;
         lines.contains("read 1 120\n") && lines.contains("read 2 1\n")
@@ -35,8 +35,8 @@ fn reads_are_summarized_by_reader_and_version() {
         lines.contains("read 1 121\n") && lines.matches("read 2 1\n").count() == 2
     });
 
-    let create = ["service", "create", "-d", "--name", "blind", "--isolation", "memory"];
-    node.coffer(&[&create[..], &["--secret", "source=pw,env=PW", "--", "sleep", "1000"]].concat())
+    let create_args = ["service", "create", "-d", "--name", "blind", "--isolation", "memory"];
+    node.coffer(&[&create_args[..], &["--secret", "source=pw,env=PW", "--", "sleep", "1000"]].concat())
         .assert_ok();
     wait_until("the blind spot is named", || {
         readers(&node, "table").stderr.contains("opens by service blind are not recorded")

@@ -42,8 +42,8 @@ fn without_global_options(help: &str) -> String {
     for line in help.lines() {
         let is_continuation = line.starts_with("        ") || line.is_empty();
         if !is_continuation {
-            let starts = ["-H, --host ", "--context ", "-h, --help"];
-            is_global = starts.iter().any(|start| line.trim_start().starts_with(start));
+            let prefixes = ["-H, --host ", "--context ", "-h, --help"];
+            is_global = prefixes.iter().any(|prefix| line.trim_start().starts_with(prefix));
         }
         if !is_global || line.is_empty() && lines.last() != Some(&"") {
             lines.push(line);

@@ -28,8 +28,8 @@ fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
 
 fn add_service(node: &Node) {
     node.secret("shop-production-db-password", b"value");
-    let create = "service create -d --name web --secret shop-production-db-password -- sh -c";
-    node.coffer(&create.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>()).assert_ok();
+    let create_command = "service create -d --name web --secret shop-production-db-password -- sh -c";
+    node.coffer(&create_command.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>()).assert_ok();
     node.logs_with("web", "up");
 }
 
@@ -109,8 +109,8 @@ fn read_only_commands_support_json_output() {
     let [key, backup] = ["key", "backup"].map(|name| node.scratch().path(name));
     let key = key.display();
     let backup = backup.display();
-    let generated = piped(&node, &format!("backup keygen {key}"));
-    let mut words = generated.stdout.split_whitespace().chain(generated.stderr.split_whitespace());
+    let keygen = piped(&node, &format!("backup keygen {key}"));
+    let mut words = keygen.stdout.split_whitespace().chain(keygen.stderr.split_whitespace());
     let recipient = words.find(|word| word.starts_with("age1")).unwrap();
     piped(&node, &format!("backup save -r {recipient} {backup}")).assert_ok();
     for (args, field) in [
@@ -135,8 +135,8 @@ fn read_only_commands_support_json_output() {
         (&format!("backup verify -i {key} {backup}"), "/ClusterID"),
     ] {
         let run = piped(&node, &format!("{args} --format json"));
-        let first = serde_json::from_str::<Value>(run.stdout.lines().next().unwrap_or_default());
-        assert!(first.is_ok_and(|json| json.pointer(field).is_some()), "{args}: {run:?}");
+        let parsed = serde_json::from_str::<Value>(run.stdout.lines().next().unwrap_or_default());
+        assert!(parsed.is_ok_and(|json| json.pointer(field).is_some()), "{args}: {run:?}");
     }
 }
 

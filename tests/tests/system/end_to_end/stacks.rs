@@ -23,18 +23,18 @@ secrets:
 fn a_stack_is_deployed_changed_in_place_and_removed() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let folder = node.scratch().path("stack");
-    fs::create_dir(&folder).unwrap();
-    let file = folder.join("stack.yml");
-    let write = |name: &str, text: &str| fs::write(folder.join(name), text).unwrap();
+    let dir = node.scratch().path("stack");
+    fs::create_dir(&dir).unwrap();
+    let file = dir.join("stack.yml");
+    let write = |name: &str, text: &str| fs::write(dir.join(name), text).unwrap();
     write("stack.yml", FILE);
     write("pw.txt", "one");
-    let deploy = |word: &str, more: &[&str]| {
-        let typed = ["stack", "deploy", "-c", file.to_str().unwrap(), "shop"];
-        let mut command = node.coffer_command(&[&typed[..], more].concat());
+    let deploy = |word: &str, extra_args: &[&str]| {
+        let args = ["stack", "deploy", "-c", file.to_str().unwrap(), "shop"];
+        let mut command = node.coffer_command(&[&args[..], extra_args].concat());
         Run::of(command.env("WORD", word), b"").assert_ok()
     };
-    let made = deploy("here", &[]);
+    let output = deploy("here", &[]);
     let expected = [
         "secret shop_pw",
         "secret shop_word",
@@ -42,7 +42,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
         "service shop_web",
         "service shop_idle",
     ];
-    assert_eq!(made, expected.map(|part| format!("Creating {part}\n")).concat());
+    assert_eq!(output, expected.map(|part| format!("Creating {part}\n")).concat());
     node.logs_with("shop_web", "reads onehere");
     assert_eq!(
         node.coffer(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).assert_ok(),
@@ -53,12 +53,12 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     let before = tasks();
     // Both secrets change atomically, and the tasks keep running.
     write("pw.txt", "two");
-    let changed = deploy("there", &["--detach=false", "-q"]);
+    let rotated = deploy("there", &["--detach=false", "-q"]);
     assert!(
-        changed.contains(
+        rotated.contains(
             "Rotating secret shop_pw to version 2\nRotating secret shop_word to version 2\n"
         ),
-        "{changed}"
+        "{rotated}"
     );
     let (output, _) = node.logs_with("shop_web", "reads twothere");
     assert!(!output.contains("twohere") && !output.contains("onethere"), "{output}");
@@ -80,17 +80,17 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     // A secret that a rollback would need is kept.
     let text = fs::read_to_string(&file).unwrap().replace("[pw, word]", "[pw]");
     write("stack.yml", &text.replace("word: { content: x }", ""));
-    let typed = ["stack", "deploy", "--prune=secrets", "-c", file.to_str().unwrap(), "shop"];
-    let kept = node.coffer(&typed);
-    assert!(kept.code == Some(0) && kept.stderr.contains("keeping secret shop_word"), "{kept:?}");
-    let gone = node.coffer(&["stack", "rm", "shop"]).assert_ok();
+    let args = ["stack", "deploy", "--prune=secrets", "-c", file.to_str().unwrap(), "shop"];
+    let run = node.coffer(&args);
+    assert!(run.code == Some(0) && run.stderr.contains("keeping secret shop_word"), "{run:?}");
+    let removed = node.coffer(&["stack", "rm", "shop"]).assert_ok();
     assert_eq!(
-        gone,
+        removed,
         "Removing service shop_web\nRemoving secret shop_pw\nRemoving secret shop_word\n"
     );
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok(), "");
-    let none = node.coffer(&["stack", "rm", "shop"]);
-    assert_eq!((none.code, none.stderr.as_str()), (Some(0), "Nothing found in stack: shop\n"));
+    let second_rm = node.coffer(&["stack", "rm", "shop"]);
+    assert_eq!((second_rm.code, second_rm.stderr.as_str()), (Some(0), "Nothing found in stack: shop\n"));
     daemon.stop();
 }
 
@@ -99,10 +99,10 @@ fn invalid_stack_changes_nothing() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("own", b"one");
-    let create = ["service", "create", "-d", "--name", "shop_web", "--", "sleep", "1000"];
-    node.coffer(&create).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "shop_web", "--", "sleep", "1000"];
+    node.coffer(&create_args).assert_ok();
     let services = |values: &str| format!("secrets: {values}\nservices: {{ a: {{ command: x }} }}");
-    for (text, more, expected) in [
+    for (text, flag, expected) in [
         (
             services("{ a: { content: x }, b: { file: /nothing } }"),
             "",
@@ -134,9 +134,9 @@ fn invalid_stack_changes_nothing() {
         (String::new(), "--prune", "top-level object must be a mapping"),
         ("services: {}".to_owned(), "--prune", "to do that, run: coffer stack rm shop"),
     ] {
-        let typed = ["stack", "deploy", "-c", "-", "shop", more];
-        let typed = if more.is_empty() { &typed[..5] } else { &typed };
-        let refused = node.coffer_reading(typed, text.as_bytes());
+        let args = ["stack", "deploy", "-c", "-", "shop", flag];
+        let args = if flag.is_empty() { &args[..5] } else { &args };
+        let refused = node.coffer_reading(args, text.as_bytes());
         assert_eq!(refused.code, Some(1), "{refused:?}");
         assert!(refused.stderr.contains(expected) && refused.stdout.is_empty(), "{refused:?}");
         let secrets = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
@@ -162,7 +162,7 @@ fn deploy_rejected_halfway_is_rolled_back() {
     deploy(first).assert_ok();
     // This name conflicts with the stack's last service, which only the cluster can detect.
     coffer("service create -d --replicas 0 --name shop_Z -- sleep 1000");
-    let shown = || {
+    let snapshot = || {
         [
             "service inspect --format {{.Spec}} shop_a shop_old",
             "service ls --format {{.Name}}",
@@ -171,7 +171,7 @@ fn deploy_rejected_halfway_is_rolled_back() {
         ]
         .map(coffer)
     };
-    let before = shown();
+    let before = snapshot();
     let second = "
         services:
           a: { command: sleep 2000, configs: [site], secrets: [pw] }
@@ -189,10 +189,10 @@ fn deploy_rejected_halfway_is_rolled_back() {
         "the new labels of config shop_site",
         "the new secret shop_pw",
     ];
-    let expected = expected.map(|what| format!("Rolled back: {what}\n")).concat();
+    let expected = expected.map(|change| format!("Rolled back: {change}\n")).concat();
     assert!(!refused.stdout.contains("shop_migrate"), "{refused:?}");
     assert!(refused.code == Some(1) && refused.stderr.ends_with(&expected), "{refused:?}");
-    assert_eq!(shown(), before);
+    assert_eq!(snapshot(), before);
     coffer("service rm shop_Z");
     assert!(deploy(second).assert_ok().ends_with("Removing service shop_old\n"));
     daemon.stop();

@@ -15,13 +15,13 @@ const LEFT_BYTES_MAX: u64 = 256 << 10;
 /// Returns a directory's disk usage. It counts blocks because files may be sparse.
 fn disk_usage(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).unwrap().flatten();
-    let of_entry = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(known) if known.is_dir() => disk_usage(&entry.path()),
-        Ok(known) => known.blocks() * 512,
+    let entry_usage = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
         // A temporary file was removed in the meantime.
         Err(_) => 0,
     };
-    entries.map(of_entry).sum()
+    entries.map(entry_usage).sum()
 }
 
 /// Fully allocates each segment in a directory, as a non-sparse copy would.
@@ -50,12 +50,12 @@ fn crash_loop_does_not_fill_the_disk() {
     node.start_cluster().kill();
     // Measure the baseline over several starts. The Raft log and the audit log each have one active
     // file, and the Raft log may also have spare files.
-    let first = (0..5).map(start).max().unwrap();
-    let mut last = first;
+    let baseline = (0..5).map(start).max().unwrap();
+    let mut last = baseline;
     for round in 5..STARTS {
         last = start(round);
     }
-    assert!(last < first + STARTS * LEFT_BYTES_MAX, "{first} bytes became {last}");
+    assert!(last < baseline + STARTS * LEFT_BYTES_MAX, "{baseline} bytes became {last}");
     for _ in 0..3 {
         let daemon = node.start();
         node.coffer(&["secret", "ls"]).assert_ok();

@@ -36,15 +36,15 @@ fn supervised_task_survives_a_daemon_kill() {
     );
     node.service("web", &["pw"], &script);
     node.logs_with("web", "reads one");
-    let runs = || first_with_argument(&marker);
-    let before = runs();
+    let find_task = || first_with_argument(&marker);
+    let before = find_task();
     for round in 0..3 {
         kill_daemon(&node);
         let value = format!("value-{round}");
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         let logs = node.logs_with("web", &format!("reads {value}"));
         assert_reads_survived(&supervisor, logs, round + 1);
-        assert_eq!(runs(), before, "the task should not restart");
+        assert_eq!(find_task(), before, "the task should not restart");
     }
     let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]).assert_ok();
     assert_eq!(tasks, "Running\n");
@@ -57,18 +57,18 @@ fn supervised_task_survives_a_daemon_kill() {
 #[ignore = "needs root: run .ci/run"]
 fn task_survives_daemon_kill_without_memfd_secret() {
     let node = node();
-    let step =
+    let instruction =
         |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
-    let without = [
-        step(libc::BPF_LD | libc::BPF_ABS, 0, 0),
-        step(libc::BPF_JMP | libc::BPF_JEQ, 1, libc::SYS_memfd_secret.try_into().unwrap()),
-        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
-        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    let filter = [
+        instruction(libc::BPF_LD | libc::BPF_ABS, 0, 0),
+        instruction(libc::BPF_JMP | libc::BPF_JEQ, 1, libc::SYS_memfd_secret.try_into().unwrap()),
+        instruction(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
+        instruction(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
     ];
     // The filter applies only to this thread and the processes that it starts.
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            coffer_memory::filters::install_seccomp(&without).unwrap();
+            coffer_memory::filters::install_seccomp(&filter).unwrap();
             let supervisor = supervised(&node);
             node.service("web", &["pw"], "while sleep 0.1; do cat /run/secrets/pw; echo; done");
             node.logs_with("web", "one");
@@ -88,31 +88,31 @@ fn task_survives_daemon_kill_without_memfd_secret() {
 #[ignore = "needs root: run .ci/run"]
 fn task_survives_upgrade_and_downgrade() {
     const LATER: &str = "COFFER_PLANTED_FIELD";
-    for supervisor in [&[][..], &[(LATER, "1")]] {
+    for supervisor_env in [&[][..], &[(LATER, "1")]] {
         let node = node();
         let (_, program) = binaries::installed(node.scratch());
-        let node = node.running(program.clone(), supervisor);
+        let node = node.running(program.clone(), supervisor_env);
         let supervisor = supervised(&node);
         let marker = format!("reader-of-{}", node.scratch().name());
         let script = format!(
             "while now=$(cat /run/secrets/pw); do [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; done # {marker}"
         );
-        let create = ["service", "create", "-d", "--name", "web", "--secret", "pw"];
-        let test = ["--health-cmd", "true", "--health-interval", "100ms", "--"];
-        node.coffer(&[&create[..], &test, &["sh", "-c", &script]].concat()).assert_ok();
+        let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw"];
+        let health_flags = ["--health-cmd", "true", "--health-interval", "100ms", "--"];
+        node.coffer(&[&create_args[..], &health_flags, &["sh", "-c", &script]].concat()).assert_ok();
         node.logs_with("web", "reads one");
         let before = first_with_argument(&marker);
         for (version, environment) in [("later", "LATER=1"), ("former", "-u LATER")] {
             let environment = environment.replace("LATER", LATER);
-            let real = binaries::cofferd();
-            let text = format!("#!/bin/sh\nexec env {environment} {} \"$@\"\n", real.display());
-            let new = node.scratch().path("new");
-            fs::write(&new, text).unwrap();
-            fs::set_permissions(&new, fs::Permissions::from_mode(0o755)).unwrap();
-            fs::rename(&new, &program).unwrap();
-            let running = daemon(&node);
+            let real_daemon = binaries::cofferd();
+            let text = format!("#!/bin/sh\nexec env {environment} {} \"$@\"\n", real_daemon.display());
+            let wrapper = node.scratch().path("new");
+            fs::write(&wrapper, text).unwrap();
+            fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+            fs::rename(&wrapper, &program).unwrap();
+            let old_daemon = daemon(&node);
             supervisor.signal(Signal::HUP);
-            wait_for_another(&node, running);
+            wait_for_another(&node, old_daemon);
             node.coffer_reading(&["secret", "rotate", "pw", "-"], version.as_bytes()).assert_ok();
             node.logs_with("web", &format!("reads {version}"));
             assert_eq!(
@@ -141,12 +141,12 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
     let script = format!(
         "echo begun; until [ -e /tmp/go ]; do sleep 0.02; done; echo late; exit 7 # {marker}"
     );
-    let create = ["service", "create", "-d", "--name", "web", "--restart-condition", "none", "--"];
-    node.coffer(&[&create[..], &["sh", "-c", &script]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "web", "--restart-condition", "none", "--"];
+    node.coffer(&[&create_args[..], &["sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", "begun");
     daemon(&node).suspend();
-    let task = first_with_argument(&marker).unwrap().pid;
-    fs::write(format!("/proc/{task}/root/tmp/go"), "").unwrap();
+    let pid = first_with_argument(&marker).unwrap().pid;
+    fs::write(format!("/proc/{pid}/root/tmp/go"), "").unwrap();
     wait_until("the command has exited", || with_argument(&marker).is_empty());
     kill_daemon(&node);
     node.logs_with("web", "late");
@@ -173,25 +173,25 @@ fn task_keeps_running_until_its_locked_manager_leaves() {
         format!("echo begun; while cat /run/secrets/pw > /dev/null; do :; done # {marker}");
     node.service("web", &["pw"], &script);
     node.logs_with("web", "begun");
-    let runs = || first_with_argument(&marker);
-    let before = runs();
+    let find_task = || first_with_argument(&marker);
+    let before = find_task();
     daemon(&node).signal(Signal::KILL).unwrap();
     wait_until("the manager is locked", || {
         node.coffer(&["service", "ls"]).stderr.contains("needs to be unlocked")
     });
-    let now = runs();
+    let after = find_task();
     let listing = || {
         let tasks = node.coffer(&["service", "ps", "--no-trunc", "web"]).stdout;
         format!("{tasks}{:?}", node.coffer(&["service", "logs", "web"]))
     };
     assert!(
-        before.is_some() && now == before,
-        "the task changed from {before:?} to {now:?}: {}",
+        before.is_some() && after == before,
+        "the task changed from {before:?} to {after:?}: {}",
         listing()
     );
-    let left = node.coffer(&["cluster", "leave", "--force"]);
-    assert!(left.code == Some(0) && left.stderr.contains("No other manager was"), "{left:?}");
-    wait_until("the task has exited", || runs().is_none());
+    let leave = node.coffer(&["cluster", "leave", "--force"]);
+    assert!(leave.code == Some(0) && leave.stderr.contains("No other manager was"), "{leave:?}");
+    wait_until("the task has exited", || find_task().is_none());
     supervisor.stop();
     node.assert_nothing_runs();
 }
@@ -208,8 +208,8 @@ fn pollers_are_woken_after_a_daemon_restart() {
         p=select.poll(); p.register(f,select.POLLIN)\n\
         print('waits',flush=True)\n\
         while p.poll(): print('now '+os.pread(f,99,0).decode().strip(),flush=True)";
-    let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--"];
-    node.coffer(&[&create[..], &["python3", "-c", program]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--"];
+    node.coffer(&[&create_args[..], &["python3", "-c", program]].concat()).assert_ok();
     node.logs_with("web", "waits");
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "now pw 2");
@@ -245,8 +245,8 @@ fn open_version_stays_readable_across_daemon_restarts() {
     // The second daemon must pass the versions that it restored on to the third.
     kill_daemon(&node);
     kill_daemon(&node);
-    let task = first_with_argument(&marker).unwrap().pid;
-    fs::write(format!("/proc/{task}/root/tmp/go"), "").unwrap();
+    let pid = first_with_argument(&marker).unwrap().pid;
+    fs::write(format!("/proc/{pid}/root/tmp/go"), "").unwrap();
     let (output, errors) = node.logs_with("web", "has");
     assert_eq!((output.contains("had one, has two"), errors.as_str()), (true, ""), "{output}");
     supervisor.stop();
@@ -265,26 +265,26 @@ fn hung_daemon_is_replaced_and_tasks_keep_running() {
     node.service("web", &["pw"], &script);
     node.logs_with("web", "begun");
     // This task keeps a secret open, and spawns short-lived processes that inherit the descriptor.
-    let forks = format!(
+    let fork_script = format!(
         "exec 3< /run/secrets/pw; while :; do touch /tmp/now; sleep 0.01; done # forks-{marker}"
     );
-    node.service("forks", &["pw"], &forks);
-    let forking =
+    node.service("forks", &["pw"], &fork_script);
+    let forking_pid =
         wait_for("the second task", || first_with_argument(&format!("forks-{marker}"))).pid;
-    let touched = || {
-        let file = fs::metadata(format!("/proc/{forking}/root/tmp/now"));
+    let modified_at = || {
+        let file = fs::metadata(format!("/proc/{forking_pid}/root/tmp/now"));
         file.and_then(|file| file.modified()).ok()
     };
-    wait_until("the second task is running", || touched().is_some());
-    let runs = || first_with_argument(&marker);
-    let before = runs();
+    wait_until("the second task is running", || modified_at().is_some());
+    let find_task = || first_with_argument(&marker);
+    let before = find_task();
     let hung = daemon(&node);
     hung.signal(Signal::STOP).unwrap();
-    let then = touched();
-    wait_until("the task that is not reading makes progress", || touched() > then);
+    let last_touch = modified_at();
+    wait_until("the task that is not reading makes progress", || modified_at() > last_touch);
     wait_for_another(&node, hung);
-    let now = runs();
-    assert!(before.is_some() && now == before, "the task should not restart: {before:?}, {now:?}");
+    let after = find_task();
+    assert!(before.is_some() && after == before, "the task should not restart: {before:?}, {after:?}");
     supervisor.stop();
     node.assert_nothing_runs();
 }
@@ -301,12 +301,12 @@ fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
     );
     node.service("web", &["pw"], &script);
     node.logs_with("web", "reads one");
-    let alone = daemon(&node);
+    let orphan = daemon(&node);
     supervisor.signal(Signal::KILL);
     wait_until("the supervisor is gone", || supervisor.has_exited());
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "reads two");
-    alone.signal(Signal::KILL).unwrap();
+    orphan.signal(Signal::KILL).unwrap();
     wait_until("all of the task's processes have exited", || with_argument(&marker).is_empty());
     node.assert_no_mount();
     // The daemon's tasks can exit before its last thread does.
@@ -329,22 +329,22 @@ fn task_is_replaced_when_its_fuse_connection_is_aborted() {
     let script = format!("cat /run/secrets/pw; echo; sleep 1000; : # {marker}");
     node.service("web", &["pw"], &script);
     node.logs_with("web", "one");
-    let place = node.scratch().path("connections");
-    fs::create_dir(&place).unwrap();
+    let mount_dir = node.scratch().path("connections");
+    fs::create_dir(&mount_dir).unwrap();
     let mounts = |pid: u32| fs::read_to_string(format!("/proc/{pid}/mountinfo")).ok();
-    let own = with_argument(&marker).into_iter().find_map(|pid| {
+    let connection_id = with_argument(&marker).into_iter().find_map(|pid| {
         let mounts = mounts(pid)?;
         let line = mounts.lines().find(|line| line.contains(" /run/secrets "))?.to_owned();
         Some(line.split(' ').nth(2)?.split_once(':')?.1.to_owned())
     });
     let abort = format!(
         "mount -t fusectl none {0} && echo 1 > {0}/{1}/abort",
-        place.display(),
-        own.expect("the task has its secrets mounted")
+        mount_dir.display(),
+        connection_id.expect("the task has its secrets mounted")
     );
     // Use a separate mount namespace, so that the mount does not outlive the command.
-    let done = Command::new("unshare").args(["--mount", "sh", "-c", &abort]).status().unwrap();
-    assert!(done.success());
+    let exit_status = Command::new("unshare").args(["--mount", "sh", "-c", &abort]).status().unwrap();
+    assert!(exit_status.success());
     wait_until("a replacement task is running", || {
         let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "web"]);
         tasks.stdout.lines().count() > 1 && tasks.stdout.contains("Running")

@@ -15,8 +15,8 @@ fn two_replicas_run_and_each_reads_the_secret() {
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
-    let create = ["service", "create", "-d", "--name", "web", "--replicas", "2", "--secret", "pw"];
-    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "2", "--secret", "pw"];
+    node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     wait_until("both replicas run", || {
         node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).assert_ok() == "2/2\n"
     });
@@ -48,31 +48,31 @@ fn task_runs_with_its_service_settings() {
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
     node.coffer_reading(&["config", "create", "app", "-"], b"level=info").assert_ok();
-    let say = "cat /run/configs/app.conf; echo; ls /run; echo \"$(id -u):$(id -g) $(pwd) $(uname -n) $(stat -c %u:%g /run/secrets/pw)\"; \
+    let script = "cat /run/configs/app.conf; echo; ls /run; echo \"$(id -u):$(id -g) $(pwd) $(uname -n) $(stat -c %u:%g /run/secrets/pw)\"; \
                trap 'echo told; exit 3' USR1; while :; do sleep 0.05; done";
     let settings = "-w /usr --hostname box --stop-signal SIGUSR1 --restart-condition on-failure \
                     --restart-max-attempts 1 --restart-delay 10ms";
-    let mut create = vec!["service", "create", "-d", "--name", "web", "--secret", "pw"];
-    create.extend(["--config", "source=app,target=app.conf"]);
-    create.extend(settings.split_whitespace());
+    let mut create_args = vec!["service", "create", "-d", "--name", "web", "--secret", "pw"];
+    create_args.extend(["--config", "source=app,target=app.conf"]);
+    create_args.extend(settings.split_whitespace());
     let user = ["--user", "61234:61235"];
     // In rootless mode, all tasks run as the same user.
     let (ids, user) =
         if coffer_tests::node::is_root() { ("61234:61235", &user[..]) } else { ("0:0", &[][..]) };
-    create.extend(user);
-    let command = [&create[..], &["--", "sh", "-c", say]].concat();
+    create_args.extend(user);
+    let command = [&create_args[..], &["--", "sh", "-c", script]].concat();
     wait_until("the cluster's feature level is raised", || node.coffer(&command).code == Some(0));
     let (out, _) = node.logs_with("web", &format!("| {ids} /usr box {ids}"));
     assert!(
         ["| level=info", "| configs", "| secrets"].iter().all(|line| out.contains(line)),
         "{out}"
     );
-    let refused = "config 'app' is in use by the following service: web";
-    node.coffer(&["config", "rm", "app"]).refused_by_daemon(refused);
+    let message = "config 'app' is in use by the following service: web";
+    node.coffer(&["config", "rm", "app"]).refused_by_daemon(message);
     node.coffer(&["service", "rm", "web"]).assert_ok();
-    let tries = ["--name", "tries", "--restart-max-attempts", "1", "--restart-delay", "10ms"];
-    let create = [&["service", "create", "-d"][..], &tries, &["--", "false"]].concat();
-    node.coffer(&create).assert_ok();
+    let retry_flags = ["--name", "tries", "--restart-max-attempts", "1", "--restart-delay", "10ms"];
+    let create_args = [&["service", "create", "-d"][..], &retry_flags, &["--", "false"]].concat();
+    node.coffer(&create_args).assert_ok();
     let tasks =
         || node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "tries"]).assert_ok();
     wait_until("the only allowed restart has failed", || tasks().matches("Failed").count() == 2);
@@ -86,15 +86,15 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
-    let say = "echo \"$V: $(cat /run/secrets/pw)\"; trap 'echo \"got $(cat /run/secrets/pw)\"' HUP; \
+    let script = "echo \"$V: $(cat /run/secrets/pw)\"; trap 'echo \"got $(cat /run/secrets/pw)\"' HUP; \
                while :; do sleep 0.05; done";
     let monitor = ["--update-monitor", "300ms", "--rollback-monitor", "300ms"];
     let flags = ["-e", "V=first", "--secret", "pw", "--secret-signal", "SIGHUP", "--replicas", "2"];
-    let create = [&["service", "create", "--name", "web"][..], &monitor, &flags].concat();
-    let create = [&create[..], &["--", "sh", "-c", say]].concat();
+    let create_args = [&["service", "create", "--name", "web"][..], &monitor, &flags].concat();
+    let create_args = [&create_args[..], &["--", "sh", "-c", script]].concat();
     let mut output = String::new();
     wait_until("the cluster's feature level is raised", || {
-        let run = node.coffer(&create);
+        let run = node.coffer(&create_args);
         output = run.stdout;
         run.code == Some(0)
     });
@@ -109,10 +109,10 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
         let out = node.coffer(&["service", "logs", "web"]).stdout;
         (out.matches("second: one").count(), running()) == (2, 2)
     });
-    let fails = ["service", "update", "--update-monitor", "30s", "web", "--", "false"];
-    let run = node.coffer(&fails);
-    let paused = "service update paused: update paused due to failure or early termination of task";
-    assert!(run.code == Some(1) && run.stderr.starts_with(paused), "{run:?}");
+    let failing_update = ["service", "update", "--update-monitor", "30s", "web", "--", "false"];
+    let run = node.coffer(&failing_update);
+    let pause_message = "service update paused: update paused due to failure or early termination of task";
+    assert!(run.code == Some(1) && run.stderr.starts_with(pause_message), "{run:?}");
     let output = node.coffer(&["service", "rollback", "web"]).assert_ok();
     assert!(output.contains("rollback: manually requested rollback"), "{output}");
     node.coffer(&["service", "scale", "web=1"]).assert_ok();
@@ -120,12 +120,12 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "got two");
-    let pinned = ["--secret-update", "restart", "--secret-signal", ""];
-    node.coffer(&[&["service", "update"][..], &pinned, &["web"]].concat()).assert_ok();
+    let restart_flags = ["--secret-update", "restart", "--secret-signal", ""];
+    node.coffer(&[&["service", "update"][..], &restart_flags, &["web"]].concat()).assert_ok();
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
     node.logs_with("web", "second: three");
-    let since = node.coffer(&["service", "logs", "--since", "2099-01-01", "web"]).assert_ok();
-    assert_eq!(since, "");
+    let logs = node.coffer(&["service", "logs", "--since", "2099-01-01", "web"]).assert_ok();
+    assert_eq!(logs, "");
     daemon.stop();
 }
 
@@ -133,15 +133,15 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
 fn successful_rollback_is_not_shown_as_a_failure() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let rules = ["--update-failure-action", "rollback", "--rollback-monitor", "300ms"];
-    let create = ["service", "create", "-d", "--name", "web", "--update-monitor", "30s"];
-    node.coffer(&[&create[..], &rules, &["--", "sleep", "1000"]].concat()).assert_ok();
+    let rollback_flags = ["--update-failure-action", "rollback", "--rollback-monitor", "300ms"];
+    let create_args = ["service", "create", "-d", "--name", "web", "--update-monitor", "30s"];
+    node.coffer(&[&create_args[..], &rollback_flags, &["--", "sleep", "1000"]].concat()).assert_ok();
     let replicas = || node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).assert_ok();
     wait_until("the task is running", || replicas() == "1/1\n");
     node.coffer(&["service", "update", "web", "--", "false"]).assert_ok();
-    let shown = || node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
-    wait_until("the rollback is over", || shown().contains("Last update   rolled back "));
-    assert!(!shown().contains("fail"), "{}", shown());
+    let inspect = || node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
+    wait_until("the rollback is over", || inspect().contains("Last update   rolled back "));
+    assert!(!inspect().contains("fail"), "{}", inspect());
     assert_eq!(replicas(), "1/1\n");
     let format = "{{.Command}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
     let tasks = node.coffer(&["service", "ps", "--format", format, "web"]).assert_ok();
@@ -169,8 +169,8 @@ fn stopped_task_receives_sigterm_first() {
     let signal_marker = format!("told-{name}");
     assert!(with_argument(&signal_marker).is_empty());
     node.coffer(&["service", "rm", "web"]).assert_ok();
-    let last = wait_for("the task was told to stop", || first_with_argument(&signal_marker));
-    last.signal(Signal::KILL).unwrap();
+    let handler = wait_for("the task was told to stop", || first_with_argument(&signal_marker));
+    handler.signal(Signal::KILL).unwrap();
     wait_until("the task is gone", || with_argument(name).iter().all(|pid| *pid == daemon.pid()));
     daemon.stop();
 }
@@ -200,21 +200,21 @@ fn failed_task_stays_listed_and_is_replaced() {
 fn unschedulable_task_is_listed_with_the_reason() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let create = ["service", "create", "-d", "--name", "web", "--constraint"];
-    node.coffer(&[&create[..], &["node.labels.disk==ssd", "--", "sleep", "1000"]].concat())
+    let create_args = ["service", "create", "-d", "--name", "web", "--constraint"];
+    node.coffer(&[&create_args[..], &["node.labels.disk==ssd", "--", "sleep", "1000"]].concat())
         .assert_ok();
     let format = "{{.Name}} {{.Command}} {{.CurrentState}} {{.Error}}";
     let tasks = || node.coffer(&["service", "ps", "--format", format, "web"]).assert_ok();
-    let why = "no suitable node (scheduling constraints not satisfied on 1 node)";
-    let expected = format!("web.1 \"sleep 1000\" Pending \"{why}\"\n");
+    let reason = "no suitable node (scheduling constraints not satisfied on 1 node)";
+    let expected = format!("web.1 \"sleep 1000\" Pending \"{reason}\"\n");
     wait_until("the task is pending", || tasks() == expected);
     assert_eq!(
         node.coffer(&["service", "ps", "-q", "web"]).assert_ok(),
         "",
         "a pending task has no ID yet"
     );
-    let own = coffer_tests::cluster::id(&node);
-    node.coffer(&["node", "update", "--label-add", "disk=ssd", &own]).assert_ok();
+    let node_id = coffer_tests::cluster::id(&node);
+    node.coffer(&["node", "update", "--label-add", "disk=ssd", &node_id]).assert_ok();
     wait_until("the task is running", || tasks().contains(" Running "));
     assert_eq!(tasks().lines().count(), 1);
     daemon.stop();
@@ -243,17 +243,17 @@ fn task_binds_only_low_ports_that_the_node_allows() {
     // Use a separate network namespace, because the sysctl is per namespace and the host's ports
     // may be in use.
     let mut shell = coffer_tests::node::clean(Path::new("unshare"));
-    let lines = "echo 80 > /proc/sys/net/ipv4/ip_unprivileged_port_start && ip link set lo up && \
+    let setup = "echo 80 > /proc/sys/net/ipv4/ip_unprivileged_port_start && ip link set lo up && \
                  exec \"$0\" \"$@\"";
-    shell.args(["--net", "sh", "-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
+    shell.args(["--net", "sh", "-c", setup]).arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
     node.coffer(&["cluster", "init"]).assert_ok();
-    let listen = "import socket\n\
+    let script = "import socket\n\
                   for port in 79, 80:\n\
                   \x20 try: socket.create_server(('', port)); print(port, 'listens', flush=True)\n\
                   \x20 except PermissionError: print(port, 'is refused', flush=True)";
-    let create = ["service", "create", "-d", "--name", "web", "--restart-condition", "none"];
-    node.coffer(&[&create[..], &["--", "python3", "-c", listen]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "web", "--restart-condition", "none"];
+    node.coffer(&[&create_args[..], &["--", "python3", "-c", script]].concat()).assert_ok();
     let (out, _) = node.logs_with("web", "| 80 ");
     assert!(out.contains("| 79 is refused\n") && out.contains("| 80 listens\n"), "{out}");
     daemon.stop();
@@ -297,8 +297,8 @@ fn run_forwards_output_and_exit_code() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("pw", b"value");
-    let read = "cat /run/secrets/pw; echo; seq 2000; echo aside >&2; exit 3";
-    let run = node.coffer(&["run", "--secret", "pw", "--", "sh", "-c", read]);
+    let script = "cat /run/secrets/pw; echo; seq 2000; echo aside >&2; exit 3";
+    let run = node.coffer(&["run", "--secret", "pw", "--", "sh", "-c", script]);
     let lines = run.stdout.lines().count();
     let last = run.stdout.lines().last();
     assert_eq!((run.code, lines, last), (Some(3), 2_001, Some("2000")), "{}", run.stderr);
@@ -345,16 +345,16 @@ fn job_create_waits_and_fails_if_the_job_fails() {
             &[&["service", "create", "--name", name], &flags[..], &["--", command]].concat(),
         )
     };
-    let done = job("good", "true").assert_ok();
-    assert!(done.ends_with("2 out of 2 tasks completed\njob complete\n"), "{done}");
-    assert!(!done.contains("exited with code"), "{done}");
+    let output = job("good", "true").assert_ok();
+    assert!(output.ends_with("2 out of 2 tasks completed\njob complete\n"), "{output}");
+    assert!(!output.contains("exited with code"), "{output}");
     let failed = job("bad", "false");
     assert_eq!(failed.code, Some(1), "{failed:?}");
     assert!(failed.stderr.contains("job bad failed: 2 of 2 tasks did not complete"), "{failed:?}");
-    let listed = node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).assert_ok();
+    let listing = node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).assert_ok();
     let expected =
         "replicated-job 0/2 (0/2 completed, 2 failed)\nreplicated-job 0/2 (2/2 completed)\n";
-    assert_eq!(listed, expected);
+    assert_eq!(listing, expected);
     node.coffer(&["service", "update", "--force", "good"]).assert_ok();
     let tasks =
         node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "good"]).assert_ok();

@@ -8,25 +8,25 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
-    let url = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
-    let create = ["config", "create", "--template-driver", "golang", "app", "-"];
-    node.coffer_reading(&create, url).assert_ok();
-    let shown: Value =
+    let template = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
+    let create_args = ["config", "create", "--template-driver", "golang", "app", "-"];
+    node.coffer_reading(&create_args, template).assert_ok();
+    let inspected: Value =
         serde_json::from_str(&node.coffer(&["config", "inspect", "app"]).assert_ok()).unwrap();
-    assert_eq!(shown[0]["Spec"]["Templating"]["Name"], "golang");
+    assert_eq!(inspected[0]["Spec"]["Templating"]["Name"], "golang");
 
-    let follow = "uname -n; while :; do now=$(cat /run/configs/app); \
+    let script = "uname -n; while :; do now=$(cat /run/configs/app); \
          [ \"$now\" = \"$old\" ] || echo \"$now\"; old=$now; sleep 0.05; done";
-    let mut service = vec!["service", "create", "-d", "--name", "web", "--replicas", "2"];
-    service.extend(["--secret", "source=pw,target=password", "--config", "app"]);
-    service.extend([
+    let mut service_args = vec!["service", "create", "-d", "--name", "web", "--replicas", "2"];
+    service_args.extend(["--secret", "source=pw,target=password", "--config", "app"]);
+    service_args.extend([
         "--env",
         "WHO={{.Service.Name}}",
         "--hostname",
         "{{.Service.Name}}-{{.Task.Slot}}",
     ]);
-    service.extend(["--", "sh", "-c", follow]);
-    node.coffer(&service).assert_ok();
+    service_args.extend(["--", "sh", "-c", script]);
+    node.coffer(&service_args).assert_ok();
     let host = rustix::system::uname();
     let host = host.nodename().to_str().unwrap();
     for slot in ["1", "2"] {
@@ -38,18 +38,18 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", &format!(":two@{host}/1"));
 
-    let broken = "line 1 of a template: there is no such function";
-    let rotate = node.coffer_reading(&["config", "rotate", "app", "-"], b"{{hunter2}}");
-    rotate.refused_by_daemon(broken);
-    let create = ["secret", "create", "--template-driver", "golang", "other", "-"];
-    node.coffer_reading(&create, b"{{hunter2}}").refused_by_daemon(broken);
-    let create = ["secret", "create", "--template-driver", "bogus", "other", "-"];
-    let refused = node.coffer_reading(&create, b"x");
+    let message = "line 1 of a template: there is no such function";
+    let rotation = node.coffer_reading(&["config", "rotate", "app", "-"], b"{{hunter2}}");
+    rotation.refused_by_daemon(message);
+    let create_args = ["secret", "create", "--template-driver", "golang", "other", "-"];
+    node.coffer_reading(&create_args, b"{{hunter2}}").refused_by_daemon(message);
+    let create_args = ["secret", "create", "--template-driver", "bogus", "other", "-"];
+    let refused = node.coffer_reading(&create_args, b"x");
     refused.refused_by_daemon("unknown template driver: only golang is supported");
 
     // A rendering error reveals its location, but none of the template's contents.
-    let create = ["secret", "create", "--template-driver", "golang", "lost", "-"];
-    node.coffer_reading(&create, b"hunter2\n{{secret \"hunter3\"}}").assert_ok();
+    let create_args = ["secret", "create", "--template-driver", "golang", "lost", "-"];
+    node.coffer_reading(&create_args, b"hunter2\n{{secret \"hunter3\"}}").assert_ok();
     node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
         .assert_ok();
     coffer_tests::wait_until("the task reports why it cannot start", || {

@@ -7,10 +7,10 @@ use super::clean_root::Machine;
 const OPT_IN: &str = "Environment=COFFER_ON_ROTATION=restart";
 
 /// Starts an instance of `shop@.service`, which appends the password to `/run/NAME.reads`.
-fn start(machine: &Machine, name: &str, settings: &str, then: &str) {
+fn start(machine: &Machine, name: &str, settings: &str, command: &str) {
     let unit = format!(
         "[Service]\nLoadCredential=pw:/run/coffer/credentials.sock\n{settings}\n\
-         ExecStart=/bin/sh -c 'cat %d/pw >>/run/{name}.reads; {then}'"
+         ExecStart=/bin/sh -c 'cat %d/pw >>/run/{name}.reads; {command}'"
     );
     machine.run(&format!("cat >/etc/systemd/system/shop@{name}.service <<'END'\n{unit}\nEND"));
     machine.run(&format!("systemctl daemon-reload && systemctl start shop@{name}"));
@@ -27,8 +27,8 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     let machine = Machine::for_test();
     machine.run("systemd-run --unit=swarm --socket-property=ListenStream=0.0.0.0:2377 true");
     machine.run("apt-get install -y /media/coffer.deb");
-    let founded = machine.run("coffer cluster init --volumes");
-    assert!(founded.contains("192.0.2.1:2378"), "{founded}");
+    let output = machine.run("coffer cluster init --volumes");
+    assert!(output.contains("192.0.2.1:2378"), "{output}");
     machine.run("printf 1 | coffer secret create pw -");
     machine.run("coffer volume create shop --secret pw");
     start(&machine, "restarted", OPT_IN, "grep -qv bad %d/pw && exec sleep infinity");
@@ -49,9 +49,9 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     let holders = || machine.run("coffer secret versions --format '{{.Version}}:{{.Holders}}' pw");
     assert_eq!(holders(), "2:2\n1:2\n");
     assert!(machine.run("coffer status").contains("old versions are still in use: secret pw"));
-    let waited = machine.try_run("printf 2 | coffer secret rotate --wait --timeout 1s pw -");
-    assert_eq!(waited.code, Some(1), "{waited:?}");
-    assert!(waited.stderr.contains("unit shop@plain.service on "), "{waited:?}");
+    let rotation = machine.try_run("printf 2 | coffer secret rotate --wait --timeout 1s pw -");
+    assert_eq!(rotation.code, Some(1), "{rotation:?}");
+    assert!(rotation.stderr.contains("unit shop@plain.service on "), "{rotation:?}");
 
     machine.run("systemctl restart shop@plain && systemctl stop shop@job");
     wait_until("nothing holds the old version", || holders() == "2:3\n1:0\n");
@@ -80,11 +80,11 @@ fn renewal_restarts_only_units_with_the_certificate(machine: &Machine) {
         ("manual", "web.both.pem", ""),
         ("other", "pw", OPT_IN),
     ] {
-        let loads =
+        let credentials =
             ids.split(' ').map(|id| format!("LoadCredential={id}:/run/coffer/credentials.sock"));
-        let loads = loads.collect::<Vec<_>>().join("\n");
+        let credentials = credentials.collect::<Vec<_>>().join("\n");
         let program = format!("/bin/sh -c 'printf x >>/run/{name}.reads; exec sleep infinity'");
-        let unit = format!("[Service]\nType=exec\n{loads}\n{opt_in}\nExecStart={program}");
+        let unit = format!("[Service]\nType=exec\n{credentials}\n{opt_in}\nExecStart={program}");
         machine.run(&format!("cat >/etc/systemd/system/proxy@{name}.service <<'END'\n{unit}\nEND"));
         machine.run(&format!("systemctl start proxy@{name}"));
         wait_until("the unit has started", || reads(machine, name) == "x");

@@ -15,8 +15,8 @@ const DAY: i64 = 86_400;
 
 /// Starts a container named `app` with the volume `shop`.
 fn start_app(engine: &Engine) {
-    let run = "run -d --network=none --name app --volume-driver coffer -v shop:/run/secrets";
-    docker(engine, &[words(run), words("box:1 sleep 1000")].concat()).assert_ok();
+    let command = "run -d --network=none --name app --volume-driver coffer -v shop:/run/secrets";
+    docker(engine, &[words(command), words("box:1 sleep 1000")].concat()).assert_ok();
 }
 
 fn read_in_app(engine: &Engine, file: &str) -> String {

@@ -23,15 +23,15 @@ struct Comparison<'a> {
 
 /// Masks IDs, tokens, times and addresses, which differ between the daemons.
 fn masked(text: &str) -> String {
-    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "-:.+/=".contains(letter);
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || "-:.+/=".contains(c);
     let mask = |word: &str| {
         let is_id = |word: &str| {
             word.len() == 25
-                && word.chars().all(|one| one.is_ascii_lowercase() || one.is_ascii_digit())
+                && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
         };
         let is_time = word.len() > 18 && word.as_bytes()[4] == b'-' && word.as_bytes()[10] == b'T';
         let is_address =
-            word.contains(':') && word.starts_with(|first: char| first.is_ascii_digit());
+            word.contains(':') && word.starts_with(|c: char| c.is_ascii_digit());
         match word {
             _ if is_time => "TIME".to_owned(),
             _ if word.starts_with("SWMTKN-") || word.starts_with("SWMKEY-") => "TOKEN".to_owned(),
@@ -45,12 +45,12 @@ fn masked(text: &str) -> String {
     };
     let mut masked_text = String::new();
     let mut word = String::new();
-    for letter in text.chars().chain(['\n']) {
-        if is_part(letter) {
-            word.push(letter);
+    for c in text.chars().chain(['\n']) {
+        if is_word_char(c) {
+            word.push(c);
         } else {
             masked_text.push_str(&mask(&std::mem::take(&mut word)));
-            masked_text.push(letter);
+            masked_text.push(c);
         }
     }
     masked_text.replace("Invalid filter", "invalid filter")
@@ -67,13 +67,13 @@ impl Comparison<'_> {
 
     /// Runs a command against both daemons and records any difference.
     fn compare(&self, command: &str, input: &str, differences: &mut Vec<String>) {
-        let own = |word: &str| word.replace('~', " ").replace("HOST", &self.host);
-        let args: Vec<String> = command.split(' ').map(own).collect();
+        let expand = |word: &str| word.replace('~', " ").replace("HOST", &self.host);
+        let args: Vec<String> = command.split(' ').map(expand).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let [mut own, mut swarm] =
+        let [mut coffer, mut swarm] =
             self.sockets.each_ref().map(|socket| self.run(socket, &args, input));
         // A stack's objects are processed in random order.
-        for run in [&mut own, &mut swarm] {
+        for run in [&mut coffer, &mut swarm] {
             if args[0] == "stack" {
                 let mut lines: Vec<&str> = run.stdout.lines().collect();
                 lines.sort_unstable();
@@ -81,19 +81,19 @@ impl Comparison<'_> {
             }
         }
         // An unset field may either be shown with its default or be omitted.
-        for run in [&mut own, &mut swarm] {
+        for run in [&mut coffer, &mut swarm] {
             run.stdout =
-                DEFAULTS.iter().fold(run.stdout.clone(), |text, one| text.replace(one, ""));
+                DEFAULTS.iter().fold(run.stdout.clone(), |text, default| text.replace(default, ""));
         }
-        if own != swarm {
-            let own = format!("{own:?}");
+        if coffer != swarm {
+            let coffer = format!("{coffer:?}");
             let swarm = format!("{swarm:?}");
-            let alike = own.bytes().zip(swarm.bytes()).take_while(|(one, other)| one == other);
-            let begin = alike.count().saturating_sub(80);
-            let part = |text: &str| text.chars().skip(begin).take(500).collect::<String>();
-            let own = part(&own);
-            let swarm = part(&swarm);
-            differences.push(format!("docker {command}\n  coffer: {own}\n  swarm:  {swarm}"));
+            let common_prefix = coffer.bytes().zip(swarm.bytes()).take_while(|(left, right)| left == right);
+            let start = common_prefix.count().saturating_sub(80);
+            let excerpt = |text: &str| text.chars().skip(start).take(500).collect::<String>();
+            let coffer = excerpt(&coffer);
+            let swarm = excerpt(&swarm);
+            differences.push(format!("docker {command}\n  coffer: {coffer}\n  swarm:  {swarm}"));
         }
     }
 }
@@ -103,33 +103,33 @@ impl Comparison<'_> {
 fn docker_cli_output_matches_a_real_swarm() {
     let (engine, node) = node();
     let daemon = node.start();
-    let folder = node.scratch().path("client");
-    std::fs::create_dir(&folder).unwrap();
+    let dir = node.scratch().path("client");
+    std::fs::create_dir(&dir).unwrap();
     for (file, text) in [("stack.yml", STACK), ("one.txt", "1"), ("two.txt", "2")] {
-        std::fs::write(folder.join(file), text).unwrap();
+        std::fs::write(dir.join(file), text).unwrap();
     }
     let sockets = [node.socket(), engine.socket()].map(|path| path.to_str().unwrap().to_owned());
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap().trim().to_owned();
-    let both = Comparison { engine: &engine, sockets, folder: &folder, host };
+    let comparison = Comparison { engine: &engine, sockets, folder: &dir, host };
     let mut differences = Vec::new();
-    let none = "";
-    both.compare("secret ls", none, &mut differences);
-    let own =
-        node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address").0;
-    for (socket, address) in both.sockets.iter().zip([own.to_owned(), engine.address()]) {
-        let founded = both.run(socket, &["swarm", "init", "--advertise-addr", &address], none);
-        assert!(founded.stdout.contains("docker swarm join --token TOKEN ADDRESS"), "{founded:?}");
+    let no_input = "";
+    comparison.compare("secret ls", no_input, &mut differences);
+    let node_ip =
+        node.address().and_then(|address| address.rsplit_once(':')).expect("the node has an address").0;
+    for (socket, address) in comparison.sockets.iter().zip([node_ip.to_owned(), engine.address()]) {
+        let init = comparison.run(socket, &["swarm", "init", "--advertise-addr", &address], no_input);
+        assert!(init.stdout.contains("docker swarm join --token TOKEN ADDRESS"), "{init:?}");
     }
     for (command, input) in COMMANDS {
-        both.compare(command, input, &mut differences);
+        comparison.compare(command, input, &mut differences);
     }
     let replicas = "service ls --format {{.Name}}:{{.Replicas}}:{{.Image}}:{{.Mode}}";
     wait_until("both clusters run the service", || {
         let args: Vec<&str> = replicas.split(' ').collect();
-        both.sockets.iter().all(|socket| both.run(socket, &args, none).stdout.contains("2/2"))
+        comparison.sockets.iter().all(|socket| comparison.run(socket, &args, no_input).stdout.contains("2/2"))
     });
     for (command, input) in LATER {
-        both.compare(command, input, &mut differences);
+        comparison.compare(command, input, &mut differences);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     daemon.stop();
@@ -364,8 +364,8 @@ fn docker_python_sdk_completes_a_full_lifecycle() {
     let address = node.address().expect("the node has an address").to_owned();
     let socket = format!("unix://{}", node.socket().display());
     let mut python = Command::new("python3");
-    let behind = format!("unix://{}", engine.socket().display());
-    python.env("PYTHONPATH", library).args(["-c", ROUND, &socket, &address, &behind]);
+    let engine_socket = format!("unix://{}", engine.socket().display());
+    python.env("PYTHONPATH", library).args(["-c", ROUND, &socket, &address, &engine_socket]);
     let run = Run::of(&mut python, b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
     daemon.stop();
@@ -418,46 +418,46 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
         }
     }
     run("swarm init --cert-expiry 1h --task-history-limit 0 --dispatcher-heartbeat 5s").assert_ok();
-    let settings = |expected: &str| {
+    let check_settings = |expected: &str| {
         let screen = coffer("status").assert_ok();
         assert!(screen.contains(expected) && screen.contains("Healthy"), "{screen}");
         screen
     };
-    let screen = settings("certificate expiry 60 minutes, task history limit 0");
+    let screen = check_settings("certificate expiry 60 minutes, task history limit 0");
     assert!(
         screen.contains(" minutes, root CA expires in"),
         "the expiry should also apply to the first certificate: {screen}"
     );
     let refused = run("swarm update --task-history-limit 9 --dispatcher-heartbeat 9s");
     assert!(refused.stderr.contains("--dispatcher-heartbeat"), "{refused:?}");
-    let first = run("swarm ca").assert_ok();
+    let first_root = run("swarm ca").assert_ok();
     run("swarm update --cert-expiry 2160h").assert_ok();
-    settings("certificate expiry 90 days, task history limit 0");
+    check_settings("certificate expiry 90 days, task history limit 0");
     coffer("swarm update --task-history-limit 7").assert_ok();
-    settings("certificate expiry 90 days, task history limit 7");
-    assert_eq!(run("swarm ca").assert_ok(), first);
+    check_settings("certificate expiry 90 days, task history limit 7");
+    assert_eq!(run("swarm ca").assert_ok(), first_root);
     run("swarm ca --rotate --detach").assert_ok();
     // As in Swarm, the first rotation may finish between the client's read and its update.
-    let mut second = run("swarm ca --rotate");
-    if second.stderr.contains("update out of sequence") {
-        second = run("swarm ca --rotate");
+    let mut rotation = run("swarm ca --rotate");
+    if rotation.stderr.contains("update out of sequence") {
+        rotation = run("swarm ca --rotate");
     }
-    let progress = second.assert_ok();
+    let progress = rotation.assert_ok();
     let root = run("swarm ca").assert_ok();
-    assert!(root != first && progress.ends_with(&root), "{progress}");
-    let counted = run("info --format {{.Swarm.Cluster.Spec.CAConfig.ForceRotate}}");
-    assert_eq!(counted.stdout, "2\n");
+    assert!(root != first_root && progress.ends_with(&root), "{progress}");
+    let rotation_count = run("info --format {{.Swarm.Cluster.Spec.CAConfig.ForceRotate}}");
+    assert_eq!(rotation_count.stdout, "2\n");
     daemon.stop();
 }
 
-/// Returns the first shell block after the text `part` in the Docker guide.
-fn lines_of_docs(part: &str) -> String {
+/// Returns the first shell block after the text `heading` in the Docker guide.
+fn lines_of_docs(heading: &str) -> String {
     let text = std::fs::read_to_string(
         coffer_tests::binaries::source_tree().join("docs/how-to/docker.md"),
     );
     let text = text.expect("the guide exists");
-    let (_, part) = text.split_once(part).expect("the guide has this section");
-    part.split("```")
+    let (_, section) = text.split_once(heading).expect("the guide has this section");
+    section.split("```")
         .nth(1)
         .and_then(|block| block.strip_prefix("sh\n"))
         .expect("the section has a shell block")
@@ -470,23 +470,23 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
     needs::programs(&["openssl"]);
     let docker = docker();
     let node = Node::for_test().with_address();
-    let folder = node.scratch().path("laptop");
-    std::fs::create_dir(&folder).unwrap();
+    let dir = node.scratch().path("laptop");
+    std::fs::create_dir(&dir).unwrap();
     let shell = |lines: &str| {
         let mut shell = Command::new("sh");
-        shell.args(["-ec", lines]).current_dir(&folder).env("DOCKER_CONFIG", &folder);
-        let own = Path::new(docker.get_program()).parent().unwrap().display();
-        shell.env("PATH", format!("{own}:/usr/bin:/bin"));
+        shell.args(["-ec", lines]).current_dir(&dir).env("DOCKER_CONFIG", &dir);
+        let docker_dir = Path::new(docker.get_program()).parent().unwrap().display();
+        shell.env("PATH", format!("{docker_dir}:/usr/bin:/bin"));
         Run::of(&mut shell, b"")
     };
-    let (own, _) =
-        node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address");
-    let own = own.to_owned();
-    let here = |lines: String| lines.replace("10.0.0.1", &own);
-    shell(&here(lines_of_docs("## From another machine"))).assert_ok();
-    let file = |name: &str| folder.join(name).display().to_string();
+    let (node_ip, _) =
+        node.address().and_then(|address| address.rsplit_once(':')).expect("the node has an address");
+    let node_ip = node_ip.to_owned();
+    let with_node_ip = |lines: String| lines.replace("10.0.0.1", &node_ip);
+    shell(&with_node_ip(lines_of_docs("## From another machine"))).assert_ok();
+    let file = |name: &str| dir.join(name).display().to_string();
     let environment = [
-        ("COFFERD_API_ADDR", format!("{own}:2376")),
+        ("COFFERD_API_ADDR", format!("{node_ip}:2376")),
         ("COFFERD_TLS_CA", file("ca.pem")),
         ("COFFERD_TLS_CERT", file("server.pem")),
         ("COFFERD_TLS_KEY", file("server-key.pem")),
@@ -496,30 +496,30 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
     let daemon = node.start_cluster();
     node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
     // Ignore stderr, where Docker reports the new context.
-    let run = shell(&here(lines_of_docs("On the laptop")));
+    let run = shell(&with_node_ip(lines_of_docs("On the laptop")));
     assert!(run.code == Some(0) && run.stdout.contains("db-password"), "{run:?}");
-    let root = shell("docker --context coffer ps");
-    assert!(root.stderr.contains("none is available to you on this node"), "{root:?}");
+    let ps = shell("docker --context coffer ps");
+    assert!(ps.stderr.contains("none is available to you on this node"), "{ps:?}");
     // `docker inspect` looks for a container with that name first.
-    let found = shell("docker --context coffer inspect --format '{{.Spec.Name}}' db-password");
-    assert_eq!(found.assert_ok(), "db-password\n");
+    let inspected = shell("docker --context coffer inspect --format '{{.Spec.Name}}' db-password");
+    assert_eq!(inspected.assert_ok(), "db-password\n");
     // Clients with no certificate, or with one from another CA, are rejected.
-    let other = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x \
+    let make_other_cert = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x \
                  -keyout other-key.pem -out other.pem 2>/dev/null";
-    shell(other).assert_ok();
-    let compare = |more: &str| {
+    shell(make_other_cert).assert_ok();
+    let ping = |flags: &str| {
         shell(&format!(
             "printf 'GET /_ping HTTP/1.1\\r\\nHost: x\\r\\nConnection: close\\r\\n\\r\\n' | timeout 5 openssl s_client \
-             -quiet -no_ign_eof -connect {own}:2376 {more} 2>&1 || true"
+             -quiet -no_ign_eof -connect {node_ip}:2376 {flags} 2>&1 || true"
         ))
         .stdout
     };
     assert!(
-        !compare("").contains("200 OK")
-            && !compare("-cert other.pem -key other-key.pem").contains("200 OK")
+        !ping("").contains("200 OK")
+            && !ping("-cert other.pem -key other-key.pem").contains("200 OK")
     );
-    let plain =
-        coffer_tests::http::exchange(&format!("{own}:2376"), b"GET /_ping HTTP/1.1\r\n\r\n");
-    assert!(!plain.unwrap_or_default().contains("200 OK"));
+    let plain_response =
+        coffer_tests::http::exchange(&format!("{node_ip}:2376"), b"GET /_ping HTTP/1.1\r\n\r\n");
+    assert!(!plain_response.unwrap_or_default().contains("200 OK"));
     daemon.stop();
 }

@@ -30,8 +30,8 @@ pub(crate) fn docker(engine: &Engine, args: &[&str]) -> Run {
 
 fn start(engine: &Engine, name: &str, flags: &[&str]) {
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
-    let run = ["run", "-d", "--network=none", "--name", name, "--mount", mount];
-    docker(engine, &[&run, flags, &["box:1", "sh", "-c", PROGRAM]].concat()).assert_ok();
+    let run_args = ["run", "-d", "--network=none", "--name", name, "--mount", mount];
+    docker(engine, &[&run_args, flags, &["box:1", "sh", "-c", PROGRAM]].concat()).assert_ok();
     wait_until("the container has started", || !reads(engine, name).is_empty());
 }
 
@@ -80,16 +80,16 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
     assert_eq!(holders.assert_ok(), "4\n", "the volume's files, and three containers");
     let names = ["plain", "restarted", "signaled"];
-    let starts = || names.map(|name| state(&engine, name, "StartedAt"));
-    let before = starts();
+    let start_times = || names.map(|name| state(&engine, name, "StartedAt"));
+    let before = start_times();
 
     let run = rotate(&node, "two");
     assert_eq!(run.code, Some(0), "{run:?}\n{}", daemon.log());
     assert_eq!(reads(&engine, "restarted"), "one two", "--wait returns after the restart");
     wait_until("the container has handled the signal", || reads(&engine, "signaled") == "one two");
     assert_eq!(reads(&engine, "plain"), "one");
-    let after = starts();
-    assert_eq!([0, 1, 2].map(|at| after[at] == before[at]), [true, false, true]);
+    let after = start_times();
+    assert_eq!([0, 1, 2].map(|i| after[i] == before[i]), [true, false, true]);
 
     let format = "{{.Reader}} {{.Version}}";
     wait_until("the audit names each container", || {
@@ -101,9 +101,9 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     assert_eq!(node.coffer(&["service", "ls", "-q"]).assert_ok(), "", "a volume is not listed");
     let refused = node.coffer(&["service", "rm", "shop"]);
     assert!(refused.stderr.contains("volume shop is in use by container"), "{refused:?}");
-    let unlabel = ["service", "update", "-d", "--label-rm", "coffer.volume", "shop"];
-    let hide = ["service", "create", "-d", "--name", "x", "-l", "coffer.volume", "--", "yes"];
-    for args in [&unlabel[..], &hide] {
+    let remove_label = ["service", "update", "-d", "--label-rm", "coffer.volume", "shop"];
+    let add_label = ["service", "create", "-d", "--name", "x", "-l", "coffer.volume", "--", "yes"];
+    for args in [&remove_label[..], &add_label] {
         assert!(node.coffer(args).stderr.contains("is reserved for volumes"), "{args:?}");
     }
     remove(&engine, &names);
@@ -132,9 +132,9 @@ fn audit_names_a_container_that_is_still_restarting() {
     engine.inside(&format!("install {} {}", wrapper.display(), runc.display()));
     // These readers exit before the daemon can inspect them.
     let script = format!("{} exec sleep 1000", "(: </run/secrets/pw);".repeat(50));
-    let run = words("run -d --network=none --name brief --volume-driver coffer");
+    let run_args = words("run -d --network=none --name brief --volume-driver coffer");
     let rest = ["-v", "shop:/run/secrets", "box:1", "sh", "-c", &script];
-    for (args, opens) in [([&run[..], &rest].concat(), 50), (words("restart -t 0 brief"), 100)] {
+    for (args, opens) in [([&run_args[..], &rest].concat(), 50), (words("restart -t 0 brief"), 100)] {
         docker(&engine, &args).assert_ok();
         let readers = wait_for("every open is audited", || {
             let readers = as_root(&node, "audit reads --format {{.Times}}:{{.Reader}} pw");
@@ -171,37 +171,37 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
     start(&engine, "web", &[]);
     let path = format!("/proc/{}/root/run/secrets/pw", state(&engine, "web", "Pid"));
 
-    let pinned = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    let old_fd = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
     for round in 0..20 {
         assert_eq!(rotate(&node, &round.to_string()).code, Some(0));
     }
-    fs::read(format!("/proc/self/fd/{}", pinned.as_raw_fd())).unwrap();
-    drop(pinned);
+    fs::read(format!("/proc/self/fd/{}", old_fd.as_raw_fd())).unwrap();
+    drop(old_fd);
     wait_until("the open of a forgotten revision is reported as a gap", || {
         node.coffer(&["audit", "reads", "pw"]).stderr.contains("a file of an earlier revision")
     });
 
-    let lease = |kind| {
+    let take_lease = |kind| {
         let mut python = Command::new("python3");
         python.args(["-c", LEASE, &path, kind]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = python.spawn().unwrap();
         holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         (holder, Instant::now())
     };
-    let (mut holder, begun) = lease("F_WRLCK");
+    let (mut holder, started_at) = take_lease("F_WRLCK");
     assert_eq!(rotate(&node, "last").code, Some(0));
     fs::read(&path).unwrap();
     wait_until("other opens are recorded", || {
         let format = "{{.Reader}} {{.Version}}";
         node.coffer(&["audit", "reads", "--format", format, "pw"]).stdout.contains("process 22\n")
     });
-    assert!(begun.elapsed() < LEASE_BREAK, "the observer waited for the lease");
+    assert!(started_at.elapsed() < LEASE_BREAK, "the observer waited for the lease");
     holder.wait().unwrap();
 
-    let (mut holder, begun) = lease("F_RDLCK");
+    let (mut holder, started_at) = take_lease("F_RDLCK");
     node.coffer(&["cluster", "leave", "--force"]).succeeded();
     wait_until("the volume is emptied", || fs::metadata(&path).is_err());
-    assert!(begun.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
+    assert!(started_at.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
     holder.wait().unwrap();
     remove(&engine, &["web"]);
     daemon.stop();
@@ -222,9 +222,9 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
     wait_for_consumers(&manager, &"web pw@1 restart\n".repeat(2));
 
     assert_eq!(rotate(&manager, "two").code, Some(0));
-    let [first, second] = [0, 1].map(|at| {
+    let [first, second] = [0, 1].map(|i| {
         let mut date = Command::new("date");
-        date.args(["+%s", "-d", &state(&engines[at], "web", "StartedAt")]);
+        date.args(["+%s", "-d", &state(&engines[i], "web", "StartedAt")]);
         Run::of(&mut date, b"").word().parse::<u64>().unwrap()
     });
     assert!(
@@ -236,21 +236,21 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("container web failed after its restart: it exited"), "{run:?}");
     holds_for("the other node is spared", Duration::from_secs(3), || {
-        let mut all = [0, 1].map(|at| reads(&engines[at], "web"));
-        all.sort();
-        all == ["one two", "one two bad"]
+        let mut values = [0, 1].map(|i| reads(&engines[i], "web"));
+        values.sort();
+        values == ["one two", "one two bad"]
     });
-    let is_warned = || manager.coffer(&["status"]).stdout.contains("restarts after a rotation");
-    assert!(is_warned());
+    let has_warning = || manager.coffer(&["status"]).stdout.contains("restarts after a rotation");
+    assert!(has_warning());
     let rollback = manager.coffer(&["secret", "rollback", "--wait", "pw"]);
     assert!(
         rollback.code == Some(0) && rollback.stdout.starts_with("pw: v3 -> v2\n"),
         "{rollback:?}"
     );
-    assert!(!is_warned());
-    let mut all = [0, 1].map(|at| reads(&engines[at], "web"));
-    all.sort();
-    assert_eq!(all, ["one two", "one two bad two"], "the failed container is started again");
+    assert!(!has_warning());
+    let mut values = [0, 1].map(|i| reads(&engines[i], "web"));
+    values.sort();
+    assert_eq!(values, ["one two", "one two bad two"], "the failed container is started again");
     for engine in &engines {
         remove(engine, &["web"]);
     }
@@ -283,12 +283,12 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
         engine.shut_down();
         daemon.stop_with(Signal::TERM);
         forget_run_dir(&node);
-        let early = is_daemon_first.then(|| node.start());
+        let early_daemon = is_daemon_first.then(|| node.start());
         engine.boot(&link_driver(&node));
         assert_eq!(state(&engine, "web", "Status"), "exited");
         let error = state(&engine, "web", "Error");
         assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
-        daemon = early.unwrap_or_else(|| node.start());
+        daemon = early_daemon.unwrap_or_else(|| node.start());
         node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
         wait_until(&format!("the container is started after: {error}"), || {
             reads(&engine, "web") == expected

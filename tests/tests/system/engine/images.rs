@@ -23,9 +23,9 @@ fn node() -> (Engine, &'static str, Node) {
 }
 
 pub(super) fn containers(engine: &Engine) -> Vec<Value> {
-    let answer = engine.call("GET", "/containers/json?all=1", "").expect("the engine responds");
-    let all: Value = serde_json::from_str(&answer.body).expect("the output is valid JSON");
-    all.as_array().cloned().unwrap_or_default()
+    let response = engine.call("GET", "/containers/json?all=1", "").expect("the engine responds");
+    let containers: Value = serde_json::from_str(&response.body).expect("the output is valid JSON");
+    containers.as_array().cloned().unwrap_or_default()
 }
 
 pub(super) fn states(node: &Node, service: &str) -> String {
@@ -45,10 +45,10 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
     node.coffer_reading(&["config", "create", "plain", "-"], b"plain").assert_ok();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/app/conf", "--config", "plain"];
-    let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
+    let create_args = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
     let health = ["--health-cmd", "test -e /run/secrets/pw", "--health-interval", "100ms"];
-    let all = [&create[..], &grants, &health, &[image, "sh", "-c", READER]].concat();
-    wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
+    let args = [&create_args[..], &grants, &health, &[image, "sh", "-c", READER]].concat();
+    wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     let (output, _) = node.logs_with("web", "reads one");
     assert!(output.contains("conf port=1 plain web 0"), "{output}");
     node.assert_no_mount();
@@ -64,14 +64,14 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
         let logs = node.logs_with("web", &format!("reads {value}"));
         assert_reads_survived(&daemon, logs, round + 1);
     }
-    let [now] = &containers(&engine)[..] else { panic!("expected exactly one container") };
-    assert_eq!(now["Id"], container["Id"], "the container should not be replaced");
+    let [current] = &containers(&engine)[..] else { panic!("expected exactly one container") };
+    assert_eq!(current["Id"], container["Id"], "the container should not be replaced");
     assert!(states(&node, "web").starts_with("Running"), "{}", states(&node, "web"));
     node.coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("the container is gone", || containers(&engine).is_empty());
     // With `--secret-update restart`, the container is replaced only when a value changes.
-    let restart = ["--secret", "pw", "--secret-update", "restart", image, "sh", "-c", READER];
-    node.coffer(&[&create[..], &restart].concat()).assert_ok();
+    let restart_args = ["--secret", "pw", "--secret-update", "restart", image, "sh", "-c", READER];
+    node.coffer(&[&create_args[..], &restart_args].concat()).assert_ok();
     node.logs_with("web", "reads value-1");
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"last").assert_ok();
     node.logs_with("web", "reads last");
@@ -86,9 +86,9 @@ fn exited_container_is_reported_and_removed() {
     let (engine, image, node) = node();
     let daemon = node.start_cluster();
     let create = |name: &str, flags: &[&str], command: &[&str]| {
-        let create = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
-        let all = [&create[..], flags, command].concat();
-        wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
+        let create_args = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
+        let args = [&create_args[..], flags, command].concat();
+        wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     };
     create("code", &[], &[image, "sh", "-c", "echo out; echo err >&2; exit 3"]);
     create("entry", &["--entrypoint", "echo 'from here'"], &[image, "to", "there"]);
@@ -102,13 +102,13 @@ fn exited_container_is_reported_and_removed() {
     assert!(out.contains("out") && err.contains("err"), "{out}{err}");
     node.logs_with("entry", "from here to there");
     wait_until("the task is complete", || states(&node, "entry").contains("Complete"));
-    for (name, why) in [
+    for (name, reason) in [
         ("nothing", "/no/such/program"),
         ("missing", "no/such/image"),
         ("over", "cannot overwrite directory"),
     ] {
         wait_until("the task is rejected", || states(&node, name).contains("Rejected"));
-        assert!(states(&node, name).contains(why), "{}", states(&node, name));
+        assert!(states(&node, name).contains(reason), "{}", states(&node, name));
     }
     create(
         "deaf",
@@ -119,8 +119,8 @@ fn exited_container_is_reported_and_removed() {
     // If the container's helper process is killed, the daemon still finds and removes the
     // container.
     let helper = wait_for("the container's helper", || {
-        let name = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        daemon.family().into_iter().find(|process| name(process.pid) == "cofferd-docker\n")
+        let name_of = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        daemon.family().into_iter().find(|process| name_of(process.pid) == "cofferd-docker\n")
     });
     let helper = Pid::from_raw(helper.pid.try_into().unwrap()).unwrap();
     kill_process(helper, Signal::KILL).unwrap();
@@ -145,17 +145,17 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
     docker(&["rm", "base"]);
     let create = |name: &str, flags: &[&str]| {
         let script = "echo up; sleep 1; touch /sick; sleep 1000";
-        let create = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
-        let all = [&create[..], flags, &["box:2", "sh", "-c", script]].concat();
-        wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
+        let create_args = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
+        let args = [&create_args[..], flags, &["box:2", "sh", "-c", script]].concat();
+        wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     };
     create("left-alone", &["--no-healthcheck"]);
     create("watched", &[]);
     wait_until("the unhealthy task fails", || states(&node, "watched").contains("Failed"));
     assert!(states(&node, "watched").contains("unhealthy"), "{}", states(&node, "watched"));
     assert!(states(&node, "left-alone").contains("Running"), "{}", states(&node, "left-alone"));
-    let shown = node.coffer(&["service", "inspect", "left-alone"]).assert_ok();
-    assert!(shown.contains("NONE"), "{shown}");
+    let output = node.coffer(&["service", "inspect", "left-alone"]).assert_ok();
+    assert!(output.contains("NONE"), "{output}");
     daemon.stop();
 }
 
@@ -164,11 +164,11 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
 fn container_starts_with_its_service_settings() {
     let (engine, image, node) = node();
     let daemon = node.start_cluster();
-    let folder = node.scratch().path("shared");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("file"), "from the node").unwrap();
+    let dir = node.scratch().path("shared");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("file"), "from the node").unwrap();
     node.secret("pw", b"one");
-    let bind = format!("type=bind,source={},target=/shared,readonly", folder.display());
+    let bind = format!("type=bind,source={},target=/shared,readonly", dir.display());
     let flags = [
         "--mount",
         &bind,
@@ -199,33 +199,33 @@ fn container_starts_with_its_service_settings() {
     ];
     let script = "echo reads $(cat /run/secrets/pw) $(cat /shared/file) $(cat /etc/hosts); \
                   touch /data/x /t/x /run/x && echo writes; touch /x || echo closed; sleep 1000";
-    let create = ["service", "create", "-d", "--name", "web"];
-    let all = [&create[..], &flags, &[image, "sh", "-c", script]].concat();
-    wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
+    let create_args = ["service", "create", "-d", "--name", "web"];
+    let args = [&create_args[..], &flags, &[image, "sh", "-c", script]].concat();
+    wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     let (output, _) = node.logs_with("web", "closed");
     assert!(output.contains("reads one from the node") && output.contains("writes"), "{output}");
     assert!(output.contains("10.0.0.1 db"), "{output}");
     let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
     assert_eq!(container["Labels"]["a"], "b");
     let path = format!("/containers/{}/json", container["Id"].as_str().unwrap());
-    let known: Value = serde_json::from_str(&engine.call("GET", &path, "").unwrap().body).unwrap();
-    let host = &known["HostConfig"];
-    assert_eq!(host["OomScoreAdj"], 300);
-    let port = &host["PortBindings"]["80/tcp"][0]["HostPort"];
-    assert_eq!((port, &host["ReadonlyRootfs"]), (&"8080".into(), &true.into()), "{host}");
-    assert!(host["Mounts"].to_string().contains("data-1"), "{host}");
+    let details: Value = serde_json::from_str(&engine.call("GET", &path, "").unwrap().body).unwrap();
+    let host_config = &details["HostConfig"];
+    assert_eq!(host_config["OomScoreAdj"], 300);
+    let port = &host_config["PortBindings"]["80/tcp"][0]["HostPort"];
+    assert_eq!((port, &host_config["ReadonlyRootfs"]), (&"8080".into(), &true.into()), "{host_config}");
+    assert!(host_config["Mounts"].to_string().contains("data-1"), "{host_config}");
     // A limit that this kernel does not support must not be dropped silently.
     let is_logged = || daemon.log().contains("ignored some task options");
-    assert!(host["PidsLimit"] == 50 || is_logged(), "{host}");
-    let shown = node.coffer(&["service", "inspect", "-f", "{{json .Spec}}", "web"]).assert_ok();
+    assert!(host_config["PidsLimit"] == 50 || is_logged(), "{host_config}");
+    let output = node.coffer(&["service", "inspect", "-f", "{{json .Spec}}", "web"]).assert_ok();
     for part in ["\"Target\":\"/shared\"", "\"PublishedPort\":8080", "\"CapabilityDrop\":[\"ALL\"]"]
     {
-        assert!(shown.contains(part), "{part}: {shown}");
+        assert!(output.contains(part), "{part}: {output}");
     }
     // Only one task per node can publish a given port.
     node.coffer(&["service", "scale", "-d", "web=2"]).assert_ok();
-    let more = ["service", "update", "-q", "--publish-rm", "80", "--network", "host", "web"];
-    node.coffer(&more).assert_ok();
+    let update_args = ["service", "update", "-q", "--publish-rm", "80", "--network", "host", "web"];
+    node.coffer(&update_args).assert_ok();
     let (output, _) = node.logs_with("web", "closed");
     assert!(output.contains("reads one"), "{output}");
     daemon.stop();
@@ -237,19 +237,19 @@ fn private_image_is_pulled_with_a_registry_secret() {
     let (engine, image, node) = node();
     let registry = Registry::with(&engine, image);
     let daemon = node.start_cluster();
-    let create = ["secret", "create", "ghcr", "-"];
-    assert_eq!(node.coffer_reading(&create, b"user:password\n").code, Some(0));
-    let place = engine.host(registry.port());
-    let image = format!("{place}/private/box:1");
-    let once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
+    let create_args = ["secret", "create", "ghcr", "-"];
+    assert_eq!(node.coffer_reading(&create_args, b"user:password\n").code, Some(0));
+    let registry_addr = engine.host(registry.port());
+    let image = format!("{registry_addr}/private/box:1");
+    let create_once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
     let create = |name: &str, flags: &[&str]| {
-        let all = [&once[..], &[name], flags, &[&image, "echo", "it", "runs"]].concat();
-        wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
+        let args = [&create_once[..], &[name], flags, &[&image, "echo", "it", "runs"]].concat();
+        wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     };
     create("stranger", &[]);
     wait_until("the task is rejected", || states(&node, "stranger").contains("Rejected"));
-    let why = states(&node, "stranger");
-    assert!(why.contains("cannot fetch image") && !why.contains("password"), "{why}");
+    let reason = states(&node, "stranger");
+    assert!(reason.contains("cannot fetch image") && !reason.contains("password"), "{reason}");
     create("friend", &["--registry-secret", "ghcr"]);
     node.logs_with("friend", "it runs");
     create("thief", &[]);
@@ -261,19 +261,19 @@ fn private_image_is_pulled_with_a_registry_secret() {
     assert_ne!(node.coffer(&["secret", "rm", "ghcr"]).code, Some(0));
     // Docker's client sends its own registry credentials.
     assert_eq!(engine.call("DELETE", &format!("/images/{image}?force=1"), "").unwrap().status, 200);
-    let folder = node.scratch().path("client");
-    fs::create_dir(&folder).unwrap();
-    let login = format!("{{\"auths\": {{\"{place}\": {{\"auth\": \"dXNlcjpwYXNzd29yZA==\"}}}}}}");
-    fs::write(folder.join("config.json"), login).unwrap();
+    let dir = node.scratch().path("client");
+    fs::create_dir(&dir).unwrap();
+    let login = format!("{{\"auths\": {{\"{registry_addr}\": {{\"auth\": \"dXNlcjpwYXNzd29yZA==\"}}}}}}");
+    fs::write(dir.join("config.json"), login).unwrap();
     let docker = |args: &[&str]| {
         let mut docker = engine.client();
-        docker.env("DOCKER_CONFIG", &folder);
+        docker.env("DOCKER_CONFIG", &dir);
         docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display())).args(args);
         Run::of(&mut docker, b"")
     };
-    let with = ["--with-registry-auth", "--no-resolve-image", "--restart-condition", "none"];
-    let named = ["--name", "other", &image, "echo", "it", "runs"];
-    docker(&[&["service", "create", "-d"][..], &with, &named].concat()).assert_ok();
+    let auth_flags = ["--with-registry-auth", "--no-resolve-image", "--restart-condition", "none"];
+    let service_args = ["--name", "other", &image, "echo", "it", "runs"];
+    docker(&[&["service", "create", "-d"][..], &auth_flags, &service_args].concat()).assert_ok();
     node.logs_with("other", "it runs");
     let names = || node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert!(names().contains("other.registry-auth"), "{}", names());

@@ -10,8 +10,8 @@ use crate::engine::images::containers;
 const VALUE: &str = "Y29ycmVjdCBob3JzZQ==";
 
 fn make(engine: &Engine, path: &str, body: &Value) {
-    let made = engine.call("POST", path, &body.to_string()).expect("the engine responds");
-    assert!([200, 201].contains(&made.status), "{path}: {made:?}");
+    let response = engine.call("POST", path, &body.to_string()).expect("the engine responds");
+    assert!([200, 201].contains(&response.status), "{path}: {response:?}");
 }
 
 #[test]
@@ -21,8 +21,8 @@ fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     let image = engine.image();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let address = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": engine.address()});
-    make(&engine, "/swarm/init", &address);
+    let init_request = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": engine.address()});
+    make(&engine, "/swarm/init", &init_request);
     let labels = json!({"env": "prod"});
     let secret = json!({"Name": "db-password", "Labels": labels, "Data": VALUE});
     make(&engine, "/secrets/create", &secret);
@@ -31,9 +31,9 @@ fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     make(&engine, "/configs/create", &json!({"Name": "web", "Data": VALUE}));
     let socket = format!("unix://{}", engine.socket().display());
     let import = |args: &[&str]| {
-        let own =
+        let base_args =
             ["import", "docker", "--docker-host", &socket, "--format", "{{.Source}}: {{.Result}}"];
-        node.coffer(&[&own[..], args].concat())
+        node.coffer(&[&base_args[..], args].concat())
     };
     let assert_nothing_is_left = || {
         let services = engine.call("GET", "/services", "").expect("the engine responds");
@@ -45,22 +45,22 @@ fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     assert_eq!((failed.code, failed.stdout.as_str()), (Some(1), "secret db-password: failed\n"));
     assert_nothing_is_left();
     let run = import(&["--image", image, "--configs"]);
-    let lines = "config web: created\nsecret filled: failed\nsecret db-password: created\n";
-    assert_eq!((run.code, run.stdout.as_str()), (Some(1), lines), "{run:?}\n{}", engine.log());
+    let expected = "config web: created\nsecret filled: failed\nsecret db-password: created\n";
+    assert_eq!((run.code, run.stdout.as_str()), (Some(1), expected), "{run:?}\n{}", engine.log());
     assert_nothing_is_left();
-    let labelled = node.coffer(&["secret", "ls", "-f", "label=env=prod", "--format", "{{.Name}}"]);
-    assert_eq!(labelled.assert_ok(), "db-password\n");
-    for class in ["secret db-password", "config web"] {
-        let (class, name) = class.split_once(' ').expect("two words");
-        let again = node.coffer_reading(&[class, "rotate", name, "-"], b"correct horse");
+    let listing = node.coffer(&["secret", "ls", "-f", "label=env=prod", "--format", "{{.Name}}"]);
+    assert_eq!(listing.assert_ok(), "db-password\n");
+    for object in ["secret db-password", "config web"] {
+        let (class, name) = object.split_once(' ').expect("two words");
+        let rotation = node.coffer_reading(&[class, "rotate", name, "-"], b"correct horse");
         assert_eq!(
-            again.assert_ok(),
+            rotation.assert_ok(),
             format!("{name} already has this value: nothing was changed\n")
         );
     }
     // The plaintext must not be in the engine's logs or any of its other files.
-    let folder =
+    let dir =
         engine.socket().parent().expect("the socket has a parent directory").display().to_string();
-    engine.inside(&format!("! grep -rqs 'correct horse' {folder}/data"));
+    engine.inside(&format!("! grep -rqs 'correct horse' {dir}/data"));
     daemon.stop();
 }

@@ -13,8 +13,8 @@ use super::images::containers;
 const SLEEPER: &str = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
 
 pub(super) fn running(engine: &Engine) -> Vec<String> {
-    let running = containers(engine).into_iter().filter(|one| one["State"] == "running");
-    running.filter_map(|one| one["Id"].as_str().map(str::to_owned)).collect()
+    let running = containers(engine).into_iter().filter(|container| container["State"] == "running");
+    running.filter_map(|container| container["Id"].as_str().map(str::to_owned)).collect()
 }
 
 /// Reads three files in a container: a secret, the same secret in a subdirectory, and a config.
@@ -29,68 +29,68 @@ fn read(engine: &Engine, container: &str) -> String {
 fn is_in_catalog(manager: &Node, address: &str) -> bool {
     let expected = field(3, address.as_bytes());
     let response = Wire::of(manager).call("/coffer.v1.Catalog/Nodes", Vec::new());
-    response.is_ok_and(|bytes| bytes.windows(expected.len()).any(|part| part == expected))
+    response.is_ok_and(|bytes| bytes.windows(expected.len()).any(|window| window == expected))
 }
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
 fn mixed_cluster_keeps_running_while_managers_are_killed() {
     let stock = Engine::for_test();
-    let own = Engine::for_test();
+    let worker_engine = Engine::for_test();
     stock.image();
-    let image = own.image();
-    let host = |port: u16| Node::for_test().listening_at(&stock.host(port));
-    let managers: Vec<Node> = (PORT..PORT + 3).map(host).collect();
+    let image = worker_engine.image();
+    let manager_at = |port: u16| Node::for_test().listening_at(&stock.host(port));
+    let managers: Vec<Node> = (PORT..PORT + 3).map(manager_at).collect();
     let worker = Node::for_test().with_address();
-    let worker = worker.with_environment(own.environment());
+    let worker = worker.with_environment(worker_engine.environment());
     let mut daemons: Vec<Option<Daemon<'_>>> =
         cluster::form(&managers).into_iter().map(Some).collect();
     let token = cluster::token(&managers[0], "worker");
-    let working = worker.start();
+    let worker_daemon = worker.start();
     cluster::join(&worker, &managers[0], &token).assert_ok();
     let joined = stock.join(&stock.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", stock.log());
     managers[0].secret("pw", b"first");
-    let create = ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
+    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
     managers[0].coffer_reading(&["config", "create", "conf", "-"], b"!").assert_ok();
-    let below =
+    let nested_targets =
         ["--secret", "source=pw,target=sub/dir/pw", "--config", "source=conf,target=app/conf"];
-    let create = [&create[..], &below].concat();
-    let update = ["--update-parallelism", "0", "--update-monitor", "100ms"];
-    let all = [&create[..], &update, &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER]];
-    wait_until("the cluster supports images", || managers[0].coffer(&all.concat()).code == Some(0));
+    let create_args = [&create_args[..], &nested_targets].concat();
+    let update_flags = ["--update-parallelism", "0", "--update-monitor", "100ms"];
+    let args = [&create_args[..], &update_flags, &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER]];
+    wait_until("the cluster supports images", || managers[0].coffer(&args.concat()).code == Some(0));
     wait_until("each engine runs two containers", || {
-        [&stock, &own].map(|one| running(one).len()) == [2, 2]
+        [&stock, &worker_engine].map(|engine| running(engine).len()) == [2, 2]
     });
-    let first = running(&own);
+    let original_ids = running(&worker_engine);
     for round in 0..3 {
         let leader = cluster::leader(&managers.iter().collect::<Vec<_>>());
         daemons[leader].take().expect("the daemon is running").kill();
-        let by = &managers[(leader + 1) % 3];
+        let survivor = &managers[(leader + 1) % 3];
         let value = format!("value-{round}");
         wait_until("there is another leader", || {
-            by.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code == Some(0)
+            survivor.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code == Some(0)
         });
         let value = format!("{value}{value}!");
         wait_until("all containers read the new value", || {
-            let both = [&stock, &own].map(|engine| (engine, running(engine)));
-            both.iter().all(|(engine, all)| {
-                all.len() == 2 && all.iter().all(|container| read(engine, container) == value)
+            let engines = [&stock, &worker_engine].map(|engine| (engine, running(engine)));
+            engines.iter().all(|(engine, ids)| {
+                ids.len() == 2 && ids.iter().all(|container| read(engine, container) == value)
             })
         });
         wait_until("the catalog has the stock engine's address", || {
-            is_in_catalog(by, &stock.address())
+            is_in_catalog(survivor, &stock.address())
         });
         daemons[leader] = Some(managers[leader].start());
-        wait_until("the restarted manager is a voter again", || cluster::voters(by) == 3);
+        wait_until("the restarted manager is a voter again", || cluster::voters(survivor) == 3);
     }
-    assert_eq!(running(&own), first, "the Coffer worker's containers should not be replaced");
-    let ended = containers(&stock).into_iter().filter(|one: &Value| one["State"] != "running");
-    assert!(ended.count() <= 8, "only a few stopped containers should be kept for four slots");
+    assert_eq!(running(&worker_engine), original_ids, "the Coffer worker's containers should not be replaced");
+    let stopped = containers(&stock).into_iter().filter(|container: &Value| container["State"] != "running");
+    assert!(stopped.count() <= 8, "only a few stopped containers should be kept for four slots");
     managers[0].coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("no container is left", || {
-        [&stock, &own].iter().all(|one| containers(one).is_empty())
+        [&stock, &worker_engine].iter().all(|engine| containers(engine).is_empty())
     });
-    working.stop();
+    worker_daemon.stop();
     daemons.into_iter().flatten().for_each(Daemon::stop);
 }

@@ -84,8 +84,8 @@ fn docker(engine: &Engine, line: &str) -> String {
     succeeded(engine.client().env("DOCKER_HOST", host).current_dir(files()).args(line.split(' ')))
 }
 
-fn wait_empty(what: &str, list: impl Fn() -> String) {
-    wait_until_none(what, || list().lines().map(str::to_owned).collect());
+fn wait_empty(description: &str, list: impl Fn() -> String) {
+    wait_until_none(description, || list().lines().map(str::to_owned).collect());
 }
 
 fn build_images(engine: &Engine) {
@@ -104,27 +104,27 @@ fn build_images(engine: &Engine) {
 
 impl Stack {
     /// Writes the stack's files with `alpha` replaced by `release`, along with its secret files.
-    fn write(&self, folder: &Path, release: &str) {
-        fs::create_dir_all(folder).unwrap();
+    fn write(&self, dir: &Path, release: &str) {
+        fs::create_dir_all(dir).unwrap();
         for file in fs::read_dir(files().join(self.name)).unwrap().flatten() {
             let text = fs::read_to_string(file.path()).unwrap().replace("alpha", release);
-            fs::write(folder.join(file.file_name()), text).unwrap();
+            fs::write(dir.join(file.file_name()), text).unwrap();
         }
         for secret in ["db_password.txt", "api_key.txt"] {
-            fs::write(folder.join(secret), PASSWORD).unwrap();
+            fs::write(dir.join(secret), PASSWORD).unwrap();
         }
     }
 }
 
 impl Machine<'_> {
     /// Runs the client against Coffer's socket.
-    fn run(&self, folder: &Path, line: &str) -> String {
+    fn run(&self, dir: &Path, line: &str) -> String {
         let host = format!("unix://{}", self.node.socket().display());
         let mut client = match self.client {
             "coffer" => self.node.coffer_command(&[]),
             _ => self.engine.client(),
         };
-        succeeded(client.env("DOCKER_HOST", host).current_dir(folder).args(line.split(' ')))
+        succeeded(client.env("DOCKER_HOST", host).current_dir(dir).args(line.split(' ')))
     }
 
     /// Waits until the published port's response to this request contains all of `texts`.
@@ -136,35 +136,35 @@ impl Machine<'_> {
             body.len()
         );
         wait_until_none(&format!("responses without {texts:?}"), || {
-            let answer = http::exchange(&address, request.as_bytes());
-            let answer = answer.unwrap_or_else(|error| error.to_string());
-            if texts.iter().all(|text| answer.contains(text)) {
+            let response = http::exchange(&address, request.as_bytes());
+            let response = response.unwrap_or_else(|error| error.to_string());
+            if texts.iter().all(|text| response.contains(text)) {
                 return Vec::new();
             }
-            vec![answer, self.node.coffer(&["stack", "ps", "--no-trunc", "shop"]).stdout]
+            vec![response, self.node.coffer(&["stack", "ps", "--no-trunc", "shop"]).stdout]
         });
     }
 
     fn run_lifecycle(&self, stack: &Stack) {
-        let folder = self.node.scratch().path(&format!("{}-{}", self.client, stack.name));
-        let run = |line: &str| self.run(&folder, line);
+        let dir = self.node.scratch().path(&format!("{}-{}", self.client, stack.name));
+        let run = |line: &str| self.run(&dir, line);
         let page = format!("GET {}", stack.page);
-        stack.write(&folder, "alpha");
+        stack.write(&dir, "alpha");
         run("stack deploy -c compose.yml shop");
         if stack.name == "wordpress" {
             self.wait_answered("POST /wp-admin/install.php?step=2", INSTALL, &["Success!"]);
         }
         self.wait_answered(&page, "", stack.answers[0]);
         if stack.name == "nginx" {
-            self.assert_logging(&folder);
+            self.assert_logging(&dir);
         }
-        stack.write(&folder, "beta");
+        stack.write(&dir, "beta");
         run("stack deploy -c compose.yml shop");
         wait_empty("old databases", || docker(self.engine, "ps -q -f label=release=alpha"));
         self.wait_answered(&page, "", stack.answers[1]);
         run("stack rm shop");
-        for list in ["ps -a --format {{.Names}}", "network ls -f type=custom --format {{.Name}}"] {
-            wait_empty(list, || docker(self.engine, list));
+        for list_command in ["ps -a --format {{.Names}}", "network ls -f type=custom --format {{.Name}}"] {
+            wait_empty(list_command, || docker(self.engine, list_command));
         }
         for kind in ["service", "secret", "config"] {
             wait_empty(kind, || run(&format!("{kind} ls --format {{{{.Name}}}}")));
@@ -176,16 +176,16 @@ impl Machine<'_> {
     }
 
     /// Asserts that the `logging:` options reached the engine and that `service logs` still works.
-    fn assert_logging(&self, folder: &Path) {
+    fn assert_logging(&self, dir: &Path) {
         let config = |service: &str| {
-            let found = docker(self.engine, &format!("ps -q -f name=shop_{service}"));
-            let container = found.lines().next().expect("the container is running").to_owned();
+            let ids = docker(self.engine, &format!("ps -q -f name=shop_{service}"));
+            let container = ids.lines().next().expect("the container is running").to_owned();
             docker(self.engine, &format!("inspect -f {{{{.HostConfig.LogConfig}}}} {container}"))
         };
         assert_eq!(config("proxy"), "{json-file map[max-file:3 max-size:10m]}\n");
         assert!(config("app").starts_with("{local "), "{}", config("app"));
         coffer_tests::wait_until("nginx's access log appears", || {
-            self.run(folder, "service logs shop_proxy").contains("\"GET / HTTP/1.0\" 200")
+            self.run(dir, "service logs shop_proxy").contains("\"GET / HTTP/1.0\" 200")
         });
     }
 }

@@ -46,9 +46,9 @@ impl Machine {
 
     fn run_job(&self, flags: &str) {
         let fetch = "until~busybox~wget~-qO-~http://shop_db;~do~sleep~0.1;~done";
-        let create = "service create --no-resolve-image --name migrate --network proxy";
+        let create_command = "service create --no-resolve-image --name migrate --network proxy";
         assert!(
-            self.docker(&format!("{create} {flags} box:1 sh -c {fetch}"))
+            self.docker(&format!("{create_command} {flags} box:1 sh -c {fetch}"))
                 .assert_ok()
                 .contains("job complete")
         );
@@ -61,55 +61,55 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     let engine = Engine::with_networks();
     let _ = engine.image();
     let node = Node::for_test();
-    let on = Machine { node: node.with_environment(engine.environment()), engine };
-    let daemon = on.node.start_cluster();
-    let file = on.node.scratch().path("stack.yml");
+    let machine = Machine { node: node.with_environment(engine.environment()), engine };
+    let daemon = machine.node.start_cluster();
+    let file = machine.node.scratch().path("stack.yml");
     fs::write(&file, STACK).unwrap();
     let deploy = format!("stack deploy --resolve-image never -c {} shop", file.display());
-    assert!(on.docker(&deploy).stderr.contains("declared as external, but could not be found"));
-    let internal = on.docker("network create -d overlay --internal proxy");
+    assert!(machine.docker(&deploy).stderr.contains("declared as external, but could not be found"));
+    let internal = machine.docker("network create -d overlay --internal proxy");
     assert!(internal.stderr.contains("Internal is not supported"), "{internal:?}");
-    assert_eq!(on.docker("network create -d overlay --attachable proxy").word(), "proxy");
-    assert_eq!(on.docker("network inspect -f {{.Attachable}} proxy").word(), "true");
-    wait_until("the cluster supports networks", || on.docker(&deploy).code == Some(0));
+    assert_eq!(machine.docker("network create -d overlay --attachable proxy").word(), "proxy");
+    assert_eq!(machine.docker("network inspect -f {{.Attachable}} proxy").word(), "true");
+    wait_until("the cluster supports networks", || machine.docker(&deploy).code == Some(0));
     wait_until("web has a terminal and has reached db", || {
-        on.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")
-            && on.node.coffer(&["service", "logs", "shop_web"]).stdout.contains("from-db")
+        machine.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")
+            && machine.node.coffer(&["service", "logs", "shop_web"]).stdout.contains("from-db")
     });
-    assert!(on.bridges().contains("10.213.1.0/24"), "{}", on.bridges());
-    let ports = || on.docker("service ps --format {{.Ports}} shop_db").assert_ok();
+    assert!(machine.bridges().contains("10.213.1.0/24"), "{}", machine.bridges());
+    let ports = || machine.docker("service ps --format {{.Ports}} shop_db").assert_ok();
     wait_until("the published port is reported", || ports().contains("->80/tcp"));
-    let task = on.docker("service ps -q shop_db").word();
+    let task = machine.docker("service ps -q shop_db").word();
     let container =
-        on.docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}")).word();
-    assert_eq!(on.docker(&format!("exec {container} cat /index.html")).word(), "from-db");
-    let own =
-        on.node.coffer(&["service", "ps", "--format", "{{.ContainerID}} {{.Ports}}", "shop_db"]);
-    assert_eq!(own.assert_ok(), format!("{container} {}", ports()));
-    let driver = on.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
+        machine.docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}")).word();
+    assert_eq!(machine.docker(&format!("exec {container} cat /index.html")).word(), "from-db");
+    let coffer_ps =
+        machine.node.coffer(&["service", "ps", "--format", "{{.ContainerID}} {{.Ports}}", "shop_db"]);
+    assert_eq!(coffer_ps.assert_ok(), format!("{container} {}", ports()));
+    let driver = machine.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
     assert_eq!(driver.word(), "local");
-    for (flags, listed) in [
+    for (flags, expected) in [
         ("--mode replicated-job --replicas 2 --max-concurrent 1", "0/1 (2/2 completed)\n"),
         ("--mode global-job", "0/0 (1/1 completed)\n"),
     ] {
-        on.run_job(flags);
-        assert!(on.docker("service update --force migrate").assert_ok().contains("job complete"));
+        machine.run_job(flags);
+        assert!(machine.docker("service update --force migrate").assert_ok().contains("job complete"));
         assert_eq!(
-            on.docker("service ls -f name=migrate --format {{.Replicas}}").assert_ok(),
-            listed
+            machine.docker("service ls -f name=migrate --format {{.Replicas}}").assert_ok(),
+            expected
         );
-        on.docker("service rm migrate").assert_ok();
+        machine.docker("service rm migrate").assert_ok();
     }
-    assert!(on.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
-    assert!(on.docker("stack rm shop").assert_ok().contains("Removing network shop_default"));
-    wait_until("the stack has no tasks", || on.docker("stack ps -q shop").stdout.is_empty());
-    let running = on.engine.call("GET", "/containers/json", "").expect("the engine responds").body;
+    assert!(machine.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
+    assert!(machine.docker("stack rm shop").assert_ok().contains("Removing network shop_default"));
+    wait_until("the stack has no tasks", || machine.docker("stack ps -q shop").stdout.is_empty());
+    let running = machine.engine.call("GET", "/containers/json", "").expect("the engine responds").body;
     assert!(!running.contains("shop_web"), "{running}");
-    on.docker("network rm proxy").assert_ok();
-    wait_until("the bridges are gone", || !on.bridges().contains("coffer.network"));
+    machine.docker("network rm proxy").assert_ok();
+    wait_until("the bridges are gone", || !machine.bridges().contains("coffer.network"));
     // Tasks must not reach containers on a network that was not created for them.
-    on.docker("network create private").assert_ok();
-    on.node
+    machine.docker("network create private").assert_ok();
+    machine.node
         .coffer(&[
             "service",
             "create",
@@ -123,7 +123,7 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
         ])
         .assert_ok();
     wait_until("the task is rejected", || {
-        super::states(&on.node, "spy").contains("Coffer did not create")
+        super::states(&machine.node, "spy").contains("Coffer did not create")
     });
     daemon.stop();
 }

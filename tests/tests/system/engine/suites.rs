@@ -44,11 +44,11 @@ impl Outcome {
         let mut tests = BTreeMap::new();
         for line in stdout.lines() {
             let mut words = line.split(' ');
-            if let (Some(word @ ("PASSED" | "FAILED" | "ERROR")), Some(test)) =
+            if let (Some(status @ ("PASSED" | "FAILED" | "ERROR")), Some(test)) =
                 (words.next(), words.next())
             {
                 // A test that passed may still fail during teardown.
-                *tests.entry(test.to_owned()).or_insert(true) &= word == "PASSED";
+                *tests.entry(test.to_owned()).or_insert(true) &= status == "PASSED";
             }
         }
         Self { tests, output: stdout + &stderr }
@@ -65,8 +65,8 @@ fn engine() -> Engine {
     let engine = Engine::with_networks();
     let image = engine.image();
     for name in IMAGES {
-        let tagged = engine.call("POST", &format!("/images/{image}/tag?repo={name}"), "");
-        assert!(tagged.as_ref().is_some_and(|tagged| tagged.status == 201), "{tagged:?}");
+        let response = engine.call("POST", &format!("/images/{image}/tag?repo={name}"), "");
+        assert!(response.as_ref().is_some_and(|response| response.status == 201), "{response:?}");
     }
     engine
 }
@@ -74,17 +74,17 @@ fn engine() -> Engine {
 /// Returns the documentation section about these suites.
 fn documented() -> String {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
-    let (_, part) =
+    let (_, section) =
         text.split_once("## docker-py's own tests").expect("the guide has this section");
-    part.split("\n## ").next().unwrap().to_owned()
+    section.split("\n## ").next().unwrap().to_owned()
 }
 
 /// Returns the tests in the first column of the section's table. Each row must give a reason in the
 /// second.
-fn listed(part: &str) -> BTreeSet<&str> {
-    let rows = part.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
-    let rows = rows.inspect(|(tests, why)| assert!(why.len() > 2, "{tests} has no reason"));
-    rows.flat_map(|(tests, _)| tests.split('`').step_by(2)).filter(|one| !one.is_empty()).collect()
+fn listed(section: &str) -> BTreeSet<&str> {
+    let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
+    let rows = rows.inspect(|(tests, reason)| assert!(reason.len() > 2, "{tests} has no reason"));
+    rows.flat_map(|(tests, _)| tests.split('`').step_by(2)).filter(|test| !test.is_empty()).collect()
 }
 
 #[test]
@@ -93,35 +93,35 @@ fn docker_py_failures_match_the_documentation() {
     let source = python_source("docker", VERSION);
     let libraries = python("docker-suites");
     let swarm = engine();
-    let behind = engine();
+    let backend = engine();
     // Like the engine, the node runs on its own host at the default address.
-    let node = Node::for_test().on_host(behind.hosts(), 0);
-    let node = node.listening_at("0.0.0.0:2377").with_environment(behind.environment());
+    let node = Node::for_test().on_host(backend.hosts(), 0);
+    let node = node.listening_at("0.0.0.0:2377").with_environment(backend.environment());
     let daemon = node.start();
-    let [own, other] = [node.socket(), swarm.socket()];
-    let (own, other) = std::thread::scope(|scope| {
-        let other = scope.spawn(|| Outcome::of(&source, &libraries, &other));
-        (Outcome::of(&source, &libraries, &own), other.join().unwrap())
+    let [coffer_socket, swarm_socket] = [node.socket(), swarm.socket()];
+    let (coffer, docker) = std::thread::scope(|scope| {
+        let docker_run = scope.spawn(|| Outcome::of(&source, &libraries, &swarm_socket));
+        (Outcome::of(&source, &libraries, &coffer_socket), docker_run.join().unwrap())
     });
-    println!("{}\nCoffer: {}\nDocker Engine: {}", own.output, own.score(), other.score());
-    assert!(other.tests.values().any(|has_passed| *has_passed), "{}", other.output);
+    println!("{}\nCoffer: {}\nDocker Engine: {}", coffer.output, coffer.score(), docker.score());
+    assert!(docker.tests.values().any(|has_passed| *has_passed), "{}", docker.output);
     let fails_only_here =
-        |test: &&String| other.tests[*test] && own.tests.get(*test) != Some(&true);
-    let failed = other.tests.keys().filter(fails_only_here);
+        |test: &&String| docker.tests[*test] && coffer.tests.get(*test) != Some(&true);
+    let failed = docker.tests.keys().filter(fails_only_here);
     let failed: BTreeSet<&str> = failed.filter_map(|test| test.rsplit("::").next()).collect();
-    let part = documented();
-    let listed = listed(&part);
+    let section = documented();
+    let listed = listed(&section);
     // Some tests are racy and occasionally fail against Docker too. That must not remove them from
     // the list.
-    let failing = own.tests.iter().filter(|(_, has_passed)| !**has_passed);
+    let failing = coffer.tests.iter().filter(|(_, has_passed)| !**has_passed);
     let failing: BTreeSet<&str> =
         failing.filter_map(|(test, _)| test.rsplit("::").next()).collect();
     let unlisted = &failed - &listed;
-    let mended = &listed - &failing;
+    let fixed = &listed - &failing;
     assert!(
-        unlisted.is_empty() && mended.is_empty(),
-        "tests that fail only with Coffer and are not in docs/how-to/docker.md: {unlisted:#?}\nlisted tests that now pass: {mended:#?}"
+        unlisted.is_empty() && fixed.is_empty(),
+        "tests that fail only with Coffer and are not in docs/how-to/docker.md: {unlisted:#?}\nlisted tests that now pass: {fixed:#?}"
     );
-    assert!(part.contains(&own.score()), "docs/how-to/docker.md does not say {}", own.score());
+    assert!(section.contains(&coffer.score()), "docs/how-to/docker.md does not say {}", coffer.score());
     daemon.stop();
 }

@@ -23,37 +23,37 @@ struct Machines {
 
 impl Machines {
     fn for_test() -> Self {
-        let mut all = Vec::new();
-        for (at, engine) in Engine::together(3).into_iter().enumerate() {
+        let mut machines = Vec::new();
+        for (index, engine) in Engine::together(3).into_iter().enumerate() {
             engine.image();
-            let node = Node::for_test().on_host(engine.hosts(), at);
+            let node = Node::for_test().on_host(engine.hosts(), index);
             let plugins = node.scratch().path("plugins");
             fs::create_dir(&plugins).unwrap();
             let plugins = plugins.display().to_string();
             // The engine lists only plugins whose sockets are in this directory. It ignores
             // symlinks.
-            let there = "/run/docker/plugins";
-            engine.inside(&format!("mkdir -p {there} && mount --bind {plugins} {there}"));
+            let mount_point = "/run/docker/plugins";
+            engine.inside(&format!("mkdir -p {mount_point} && mount --bind {plugins} {mount_point}"));
             let environment = [
                 ("COFFERD_PLUGIN_DIR", plugins),
                 ("COFFERD_DOCKER_HOST", format!("unix://{}", engine.socket().display())),
             ];
             let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
             let node = node.listening_at(&format!("{}:{PORT}", engine.address()));
-            all.push((engine, node.with_environment(environment)));
+            machines.push((engine, node.with_environment(environment)));
         }
-        let folder = all[0].1.scratch().path("shared");
-        fs::create_dir(&folder).unwrap();
-        Self { all, folder }
+        let dir = machines[0].1.scratch().path("shared");
+        fs::create_dir(&dir).unwrap();
+        Self { all: machines, folder: dir }
     }
 
     /// Runs a shell command on one machine.
-    fn run(&self, at: usize, line: &str) -> Run {
-        let (engine, node) = &self.all[at];
+    fn run(&self, index: usize, line: &str) -> Run {
+        let (engine, node) = &self.all[index];
         let docker = engine.client();
         let coffer = binaries::coffer();
         let programs = [Path::new(docker.get_program()), coffer.as_path()];
-        let programs = programs.map(|one| one.parent().unwrap().display().to_string());
+        let programs = programs.map(|program| program.parent().unwrap().display().to_string());
         let mut shell = Command::new("sh");
         shell.args(["-c", line]).current_dir(&self.folder).env_clear();
         shell
@@ -65,8 +65,8 @@ impl Machines {
     }
 
     /// Runs a shell command that must succeed, and returns its trimmed output.
-    fn word(&self, at: usize, line: &str) -> String {
-        let run = self.run(at, line);
+    fn word(&self, index: usize, line: &str) -> String {
+        let run = self.run(index, line);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         run.stdout.trim_end().to_owned()
     }
@@ -75,43 +75,43 @@ impl Machines {
         let addresses: Vec<String> = self.all.iter().map(|(engine, _)| engine.address()).collect();
         self.word(0, &format!("docker swarm init --advertise-addr {}", addresses[0]));
         let token = self.word(0, "docker swarm join-token -q worker");
-        for (at, own) in addresses.iter().enumerate().skip(1) {
+        for (index, address) in addresses.iter().enumerate().skip(1) {
             let manager = format!("{}:2377", addresses[0]);
             let join =
-                format!("docker swarm join --advertise-addr {own} --token {token} {manager}");
-            self.word(at, &join);
+                format!("docker swarm join --advertise-addr {address} --token {token} {manager}");
+            self.word(index, &join);
         }
     }
 
     /// Runs a line of the guide, substituting this test's addresses and a local image.
     fn run_guide_line(&self, TutorialCommand { host, line, expected }: &TutorialCommand) {
-        let own = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+        let hostname = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let line = line
             .replace("10.0.0.1", &self.all[0].0.address())
             .replace("service create", "service create --detach --no-resolve-image")
             .replace("nginx:1.27", "box:1 sleep 1000");
         // All test machines share this host's name.
-        let named = |line: &String| {
+        let normalize = |line: &String| {
             let line = ["host-1", "host-2", "host-3"]
                 .into_iter()
-                .fold(line.clone(), |line, name| line.replace(name, own.trim()));
+                .fold(line.clone(), |line, name| line.replace(name, hostname.trim()));
             squeezed(&line)
         };
-        let expected: Vec<String> = expected.iter().map(named).collect();
-        let try_it = || {
+        let expected: Vec<String> = expected.iter().map(normalize).collect();
+        let run_line = || {
             let run = self.run(host - 1, &line);
             let stdout = run.stdout.lines().map(squeezed).collect::<Vec<_>>().join("\n");
             Run { stdout, ..run }
         };
-        if READ_ONLY_COMMANDS.iter().any(|look| line.contains(look)) {
-            return wait_until(&line, || output_matches(&try_it(), &expected));
+        if READ_ONLY_COMMANDS.iter().any(|command| line.contains(command)) {
+            return wait_until(&line, || output_matches(&run_line(), &expected));
         }
-        let run = try_it();
+        let run = run_line();
         assert!(run.code == Some(0) && output_matches(&run, &expected), "{line}: {run:?}");
     }
 
     fn containers(&self) -> Vec<String> {
-        (0..self.all.len()).map(|at| self.word(at, "docker ps -q --no-trunc")).collect()
+        (0..self.all.len()).map(|index| self.word(index, "docker ps -q --no-trunc")).collect()
     }
 }
 
@@ -129,15 +129,15 @@ fn docker_swarm_guide_works_as_written() {
     let guide = binaries::source_tree().join("docs/how-to/docker-swarm.md");
     let (lines, _) = read(&fs::read_to_string(guide).unwrap());
     assert!(lines.len() > 10, "{lines:?}");
-    for typed in &lines {
-        machines.run_guide_line(typed);
+    for command in &lines {
+        machines.run_guide_line(command);
     }
     let before = machines.containers();
     machines.word(0, "printf third | coffer secret rotate db-password -");
-    let look = "docker exec $(docker ps -q -f volume=shop) cat /run/secrets/db-password";
-    for at in 0..3 {
+    let read_secret = "docker exec $(docker ps -q -f volume=shop) cat /run/secrets/db-password";
+    for index in 0..3 {
         wait_until("the container reads the new value", || {
-            machines.run(at, look).stdout == "third"
+            machines.run(index, read_secret).stdout == "third"
         });
     }
     assert_eq!(machines.containers(), before, "no container should restart");
@@ -146,8 +146,8 @@ fn docker_swarm_guide_works_as_written() {
         let output = readers().stdout;
         output.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
     });
-    let used = machines.run(0, "coffer volume rm shop");
-    assert!(used.stderr.contains("volume shop is in use by container web."), "{used:?}");
+    let removal = machines.run(0, "coffer volume rm shop");
+    assert!(removal.stderr.contains("volume shop is in use by container web."), "{removal:?}");
     machines.word(0, "docker service rm web");
     wait_until("the volume is no longer in use", || {
         machines.run(0, "coffer volume rm shop").code == Some(0)

@@ -24,27 +24,27 @@ pub(super) struct TutorialCommand {
 
 /// Parses the fenced lines that start with a host prompt. Also returns the YAML file listing.
 pub(super) fn read(text: &str) -> (Vec<TutorialCommand>, String) {
-    let mut typed = Vec::<TutorialCommand>::new();
+    let mut commands = Vec::<TutorialCommand>::new();
     let mut stack = String::new();
-    for (at, block) in text.split("```").enumerate().filter(|(at, _)| at % 2 == 1) {
+    for (index, block) in text.split("```").enumerate().filter(|(index, _)| index % 2 == 1) {
         if let Some(yaml) = block.strip_prefix("yaml\n") {
             yaml.clone_into(&mut stack);
             continue;
         }
         for line in block.trim().lines() {
             let prompt = line.strip_prefix("host-").and_then(|rest| rest.split_once("$ "));
-            match (prompt, typed.last_mut()) {
-                (Some((host, line)), _) => typed.push(TutorialCommand {
+            match (prompt, commands.last_mut()) {
+                (Some((host, line)), _) => commands.push(TutorialCommand {
                     host: host.parse().expect("hosts have numbers"),
                     line: line.to_owned(),
                     expected: Vec::new(),
                 }),
                 (None, Some(last)) => last.expected.push(line.to_owned()),
-                (None, None) => panic!("block {at} starts with output instead of a command"),
+                (None, None) => panic!("block {index} starts with output instead of a command"),
             }
         }
     }
-    (typed, stack)
+    (commands, stack)
 }
 
 /// Returns whether an output line matches the expected one, in which `...` is a wildcard.
@@ -53,8 +53,8 @@ fn line_matches(output: &str, expected: &str) -> bool {
     let [first, middle @ .., last] = &parts[..] else { return output.trim_end() == expected };
     let Some(mut rest) = output.strip_prefix(first) else { return false };
     for part in middle {
-        let Some(at) = rest.find(part) else { return false };
-        rest = &rest[at + part.len()..];
+        let Some(offset) = rest.find(part) else { return false };
+        rest = &rest[offset + part.len()..];
     }
     rest.trim_end().ends_with(last)
 }
@@ -64,8 +64,8 @@ pub(super) fn output_matches(run: &Run, expected: &[String]) -> bool {
     // Accept any order, because lists are sorted by hostname and all test hosts have the same one.
     let mut lines: Vec<&str> = output.lines().collect();
     expected.iter().all(|expected| {
-        let found = lines.iter().position(|line| line_matches(line, expected));
-        found.map(|at| lines.remove(at)).is_some()
+        let position = lines.iter().position(|line| line_matches(line, expected));
+        position.map(|index| lines.remove(index)).is_some()
     })
 }
 
@@ -92,36 +92,36 @@ struct Shell<'a> {
 impl Shell<'_> {
     /// Adapts a command to this test. It substitutes the addresses, and uses node IDs because all
     /// hosts share one name.
-    fn line(&self, typed: &TutorialCommand) -> String {
-        let mut line = typed.line.trim_end_matches(COFFER_ONLY_MARKER).to_owned();
-        for at in 0..self.nodes.len() {
-            line = line.replace(&format!("10.0.0.{}", at + 1), &self.hosts.address(at));
-            let name = format!(" host-{}", at + 1);
+    fn line(&self, command: &TutorialCommand) -> String {
+        let mut line = command.line.trim_end_matches(COFFER_ONLY_MARKER).to_owned();
+        for index in 0..self.nodes.len() {
+            line = line.replace(&format!("10.0.0.{}", index + 1), &self.hosts.address(index));
+            let name = format!(" host-{}", index + 1);
             if line.contains(&name) {
-                let id = self.nodes[at].coffer(&["status", "--format", "json"]).stdout;
-                let status: serde_json::Value = serde_json::from_str(&id).unwrap();
+                let json = self.nodes[index].coffer(&["status", "--format", "json"]).stdout;
+                let status: serde_json::Value = serde_json::from_str(&json).unwrap();
                 line = line.replace(&name, &format!(" {}", status["NodeID"].as_str().unwrap()));
             }
         }
-        let is_alone = COFFER_ONLY_COMMANDS.iter().any(|words| line.contains(words));
-        if self.is_docker && !is_alone { line.replace("coffer ", "docker ") } else { line }
+        let is_coffer_only = COFFER_ONLY_COMMANDS.iter().any(|words| line.contains(words));
+        if self.is_docker && !is_coffer_only { line.replace("coffer ", "docker ") } else { line }
     }
 
-    fn run(&self, typed: &TutorialCommand) -> Run {
-        let socket = format!("unix://{}", self.nodes[typed.host - 1].socket().display());
+    fn run(&self, command: &TutorialCommand) -> Run {
+        let socket = format!("unix://{}", self.nodes[command.host - 1].socket().display());
         let mut shell = Command::new("sh");
-        shell.args(["-c", &self.line(typed)]).current_dir(self.folder).env_clear();
+        shell.args(["-c", &self.line(command)]).current_dir(self.folder).env_clear();
         let coffer = binaries::coffer();
         let path = [coffer.parent().unwrap(), self.client.parent().unwrap()];
-        let path = path.map(|folder| folder.display().to_string()).join(":");
+        let path = path.map(|dir| dir.display().to_string()).join(":");
         shell.env("PATH", format!("{path}:/usr/bin:/bin")).env("DOCKER_CONFIG", self.folder);
         shell.env("COFFER_HOST", &socket).env("DOCKER_HOST", &socket);
-        Run::of(&mut shell, self.answer(typed).as_bytes())
+        Run::of(&mut shell, self.answer(command).as_bytes())
     }
 
     /// Returns the input that the reader would paste at the command's prompt.
-    fn answer(&self, typed: &TutorialCommand) -> String {
-        if !typed.line.ends_with("swarm unlock") {
+    fn answer(&self, command: &TutorialCommand) -> String {
+        if !command.line.ends_with("swarm unlock") {
             return String::new();
         }
         self.nodes[0].coffer(&["cluster", "unlock-key", "-q"]).stdout
@@ -134,24 +134,24 @@ impl Shell<'_> {
         self.nodes[0].coffer(&[&["node", "ps", "--no-trunc"][..], &ids].concat()).stdout
     }
 
-    fn look(&self, typed: &TutorialCommand) {
+    fn look(&self, command: &TutorialCommand) {
         let last = LastOutput::default();
-        wait_until(&format!("{typed:?}"), || {
-            let run = self.run(typed);
+        wait_until(&format!("{command:?}"), || {
+            let run = self.run(command);
             *last.0.borrow_mut() = format!("{run:?}\n{}", self.tasks());
-            output_matches(&run, &typed.expected)
+            output_matches(&run, &command.expected)
         });
     }
 
     /// Runs a command and checks its output. Read-only commands are retried until the output
     /// matches.
-    fn check(&self, typed: &TutorialCommand) {
-        let looks = [" ls", " logs", " inspect"];
-        if looks.iter().any(|look| typed.line.contains(look)) {
-            return self.look(typed);
+    fn check(&self, command: &TutorialCommand) {
+        let read_only = [" ls", " logs", " inspect"];
+        if read_only.iter().any(|verb| command.line.contains(verb)) {
+            return self.look(command);
         }
-        let run = self.run(typed);
-        assert!(run.code == Some(0) && output_matches(&run, &typed.expected), "{typed:?}: {run:?}");
+        let run = self.run(command);
+        assert!(run.code == Some(0) && output_matches(&run, &command.expected), "{command:?}: {run:?}");
     }
 }
 
@@ -163,14 +163,14 @@ fn is_locked(node: &Node) -> bool {
 fn run_tutorial(is_docker: bool) {
     let engine = Engine::for_test();
     engine.image();
-    let named = engine.call("POST", "/images/box:1/tag?repo=busybox&tag=1.37", "").unwrap();
-    assert_eq!(named.status, 201, "{named:?}");
+    let response = engine.call("POST", "/images/box:1/tag?repo=busybox&tag=1.37", "").unwrap();
+    assert_eq!(response.status, 201, "{response:?}");
     let hosts = Hosts::for_test(3);
     let socket = format!("unix://{}", engine.socket().display());
     let environment = [("COFFERD_RUNNER", "docker"), ("COFFERD_DOCKER_HOST", &socket)];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let node = |at| {
-        let node = Node::for_test().on_host(&hosts, at);
+    let node = |index| {
+        let node = Node::for_test().on_host(&hosts, index);
         node.with_environment(environment.clone().into())
     };
     let nodes: Vec<Node> = (0..3).map(node).collect();
@@ -179,32 +179,32 @@ fn run_tutorial(is_docker: bool) {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/services.md")).unwrap();
     let (lines, stack) = read(&text);
     assert!(lines.len() > 30 && stack.contains("services:"), "{lines:?}");
-    let folder = nodes[0].scratch().path("tutorial");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("stack.yml"), stack).unwrap();
+    let dir = nodes[0].scratch().path("tutorial");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("stack.yml"), stack).unwrap();
     let client = engine.client().get_program().to_owned();
     let client = Path::new(&client);
-    let shell = Shell { nodes: &nodes, hosts: &hosts, folder: &folder, client, is_docker };
-    for typed in
-        lines.iter().filter(|typed| !(is_docker && typed.line.ends_with(COFFER_ONLY_MARKER)))
+    let shell = Shell { nodes: &nodes, hosts: &hosts, folder: &dir, client, is_docker };
+    for command in
+        lines.iter().filter(|command| !(is_docker && command.line.ends_with(COFFER_ONLY_MARKER)))
     {
-        let at = typed.host - 1;
-        match typed.line.strip_prefix("systemctl ") {
+        let index = command.host - 1;
+        match command.line.strip_prefix("systemctl ") {
             Some(verb) => {
-                daemons[at].take().unwrap().stop();
+                daemons[index].take().unwrap().stop();
                 if verb.starts_with("restart") {
-                    daemons[at] = Some(nodes[at].start());
+                    daemons[index] = Some(nodes[index].start());
                 }
             }
-            None => shell.check(typed),
+            None => shell.check(command),
         }
-        if typed.line.ends_with("--autolock=true") {
+        if command.line.ends_with("--autolock=true") {
             // Wait for the other managers to lock their disks. A person typing the commands would
             // be slow enough not to need this.
             wait_until("every disk is locked", || nodes.iter().all(is_locked));
         }
     }
-    for file in fs::read_dir(&folder).unwrap().flatten() {
+    for file in fs::read_dir(&dir).unwrap().flatten() {
         let text = fs::read_to_string(file.path()).unwrap_or_default();
         assert!(!text.contains("SWMKEY-"), "the unlock key is left in {:?}", file.file_name());
     }

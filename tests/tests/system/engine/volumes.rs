@@ -39,8 +39,8 @@ const PACKAGES: [&str; 20] = [
 /// no network.
 fn documented() -> (String, String) {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
-    let (_, part) = text.split_once("## Plain Compose").expect("the guide has this section");
-    let mut blocks = part.split("```").skip(1).step_by(2);
+    let (_, section) = text.split_once("## Plain Compose").expect("the guide has this section");
+    let mut blocks = section.split("```").skip(1).step_by(2);
     let file = blocks
         .next()
         .and_then(|block| block.strip_prefix("yaml\n"))
@@ -85,24 +85,24 @@ pub(crate) fn node_beside(engine: &Engine) -> Node {
 }
 
 /// Runs a script in the node's `shop` directory, using the given Compose and Docker socket.
-fn run_script(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
+fn run_script(node: &Node, compose: &str, socket: &Path, script: &str) -> Run {
     // Compose is a standalone program here, so redirect `docker compose` to it.
-    let own = format!(
+    let prelude = format!(
         "docker() {{ if [ \"$1\" = compose ]; then shift; {compose} \"$@\"; \
          else command docker \"$@\"; fi; }}\n"
     );
     let mut shell = Command::new("timeout");
-    let folder = node.scratch().path("shop");
+    let dir = node.scratch().path("shop");
     shell.arg(WAIT_TIMEOUT.as_secs().to_string());
-    shell.args(["sh", "-ec", &format!("{own}{lines}")]).current_dir(&folder);
+    shell.args(["sh", "-ec", &format!("{prelude}{script}")]).current_dir(&dir);
     let docker = docker();
     let coffer = binaries::coffer();
     let programs = [docker.get_program().as_ref(), coffer.as_path()];
-    let programs = programs.map(|one| one.parent().unwrap().display().to_string());
+    let programs = programs.map(|program| program.parent().unwrap().display().to_string());
     shell
         .env("PATH", format!("{}:/usr/bin:/bin", programs.join(":")))
         .env("DOCKER_HOST", format!("unix://{}", socket.display()))
-        .env("DOCKER_CONFIG", &folder)
+        .env("DOCKER_CONFIG", &dir)
         .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
     Run::of(&mut shell, b"")
 }
@@ -115,45 +115,45 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     let node = node_beside(&engine);
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
-    let folder = node.scratch().path("shop");
+    let dir = node.scratch().path("shop");
     let (file, lines) = documented();
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("compose.yml"), file).unwrap();
-    let shell = |lines: &str| run_script(&node, &compose, &engine.socket(), lines);
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("compose.yml"), file).unwrap();
+    let shell = |script: &str| run_script(&node, &compose, &engine.socket(), script);
     let run = shell(&lines);
     assert!(run.code == Some(0) && run.stdout.ends_with("one"), "{run:?}");
     // Use plain `docker exec`, because Compose queries the volumes each time and the daemon will be
     // down for a while.
-    let reads = || shell("docker exec $(docker ps -q) cat /run/secrets/db-password");
+    let read_secret = || shell("docker exec $(docker ps -q) cat /run/secrets/db-password");
     let rotate = |value: &[u8]| {
         node.coffer_reading(&["secret", "rotate", "db-password", "-"], value).assert_ok();
     };
     rotate(b"two");
-    wait_until("the container reads the next version", || reads().stdout == "two");
+    wait_until("the container reads the next version", || read_secret().stdout == "two");
     wait_until("the container is listed as a consumer", || {
         node.coffer(&["volume", "ps", "shop"]).stdout.contains("db-password@2")
     });
-    let below = "source=db-password,target=sub/dir/pw";
-    node.coffer(&["volume", "update", "shop", "--secret-add", below]).assert_ok();
+    let nested = "source=db-password,target=sub/dir/pw";
+    node.coffer(&["volume", "update", "shop", "--secret-add", nested]).assert_ok();
     wait_until("the nested secret appears", || {
         shell("docker exec $(docker ps -q) cat /run/secrets/sub/dir/pw").stdout == "two"
     });
-    let used = node.coffer(&["volume", "rm", "shop"]);
-    assert!(used.stderr.contains("volume shop is in use by"), "{used:?}");
+    let removal = node.coffer(&["volume", "rm", "shop"]);
+    assert!(removal.stderr.contains("volume shop is in use by"), "{removal:?}");
     // The volume's memory and mount belong to the kernel, so both outlive the daemon.
     daemon.stop_with(Signal::KILL);
-    let run = reads();
+    let run = read_secret();
     assert_eq!(run.stdout, "two", "{run:?}");
     let daemon = node.start();
     rotate(b"three");
-    wait_until("the restarted daemon updates the volume", || reads().stdout == "three");
-    let write = shell("docker compose exec -T web sh -c 'echo x > /run/secrets/db-password'");
-    assert!(write.stderr.contains("Read-only file system"), "{write:?}");
+    wait_until("the restarted daemon updates the volume", || read_secret().stdout == "three");
+    let overwrite = shell("docker compose exec -T web sh -c 'echo x > /run/secrets/db-password'");
+    assert!(overwrite.stderr.contains("Read-only file system"), "{overwrite:?}");
     let refused = shell("docker volume create -d coffer -o a=b x");
     assert!(refused.stderr.contains("a volume takes no options"), "{refused:?}");
     node.coffer(&["volume", "rm", "--force", "shop"]).assert_ok();
     wait_until("the secret disappears with the volume", || {
-        reads().stderr.contains("No such file or directory")
+        read_secret().stderr.contains("No such file or directory")
     });
     let down = shell("docker compose down -v -t 0");
     assert_eq!(down.code, Some(0), "{down:?}");
@@ -173,7 +173,7 @@ fn container_keeps_its_volume_across_promotion_and_demotion() {
     manager.secret("db-password", b"initial");
     manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
     fs::create_dir(node.scratch().path("shop")).unwrap();
-    let shell = |lines: &str| run_script(&node, "false", &engine.socket(), lines);
+    let shell = |script: &str| run_script(&node, "false", &engine.socket(), script);
     let volume = "--volume-driver coffer -v shop:/run/secrets";
     shell(&format!("docker run -d --name web --network none {volume} box:1 sleep 1000"))
         .succeeded();
@@ -183,9 +183,9 @@ fn container_keeps_its_volume_across_promotion_and_demotion() {
             .coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes())
             .assert_ok();
         wait_until("the container reads the new version", || {
-            let read = shell("docker exec web cat /run/secrets/db-password");
-            assert_eq!(read.code, Some(0), "no read should fail during the role change: {read:?}");
-            read.stdout == change
+            let run = shell("docker exec web cat /run/secrets/db-password");
+            assert_eq!(run.code, Some(0), "no read should fail during the role change: {run:?}");
+            run.stdout == change
         });
     }
     shell("docker rm -f web").succeeded();
@@ -209,7 +209,7 @@ volumes:
 #[test]
 #[ignore = "needs Compose 2: run .ci/interop docker"]
 fn compose_v1_and_v2_work_through_coffers_socket() {
-    let old = old_compose();
+    let compose_v1 = old_compose();
     let engine = Engine::with_networks();
     let node = node_beside(&engine);
     let daemon = node.start_cluster();
@@ -217,22 +217,22 @@ fn compose_v1_and_v2_work_through_coffers_socket() {
     node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_ok();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
-    round(&node, &old);
-    let new = conda("docker-compose", "2.40.1").join("bin/docker-compose");
-    round(&node, new.to_str().unwrap());
+    round(&node, &compose_v1);
+    let compose_v2 = conda("docker-compose", "2.40.1").join("bin/docker-compose");
+    round(&node, compose_v2.to_str().unwrap());
     daemon.stop();
 }
 
 fn round(node: &Node, compose: &str) {
-    let run = |lines: &str| run_script(node, compose, &node.socket(), lines);
-    let output = |lines: &str| {
-        let run = run(lines);
-        assert_eq!(run.code, Some(0), "{compose}: {lines}: {run:?}");
+    let run = |script: &str| run_script(node, compose, &node.socket(), script);
+    let output = |script: &str| {
+        let run = run(script);
+        assert_eq!(run.code, Some(0), "{compose}: {script}: {run:?}");
         run.stdout
     };
     output("docker compose up -d");
-    let listed = output("docker compose ps");
-    assert!(listed.lines().any(|line| line.contains("web") && line.contains("Up")), "{listed}");
+    let listing = output("docker compose ps");
+    assert!(listing.lines().any(|line| line.contains("web") && line.contains("Up")), "{listing}");
     wait_until("the container's output appears", || {
         output("docker compose logs web").contains("read one")
     });

@@ -5,18 +5,18 @@ use super::order::violations;
 use super::wgl::{Verdict, judge};
 
 fn write(start: u64, end: u64, value: u64, version: u32, index: u64) -> Call {
-    let answer = Some(CallResult { version, index });
-    Call { client: 0, manager: 0, key: 0, start, end, what: CallKind::Write { value, answer } }
+    let result = Some(CallResult { version, index });
+    Call { client: 0, manager: 0, key: 0, start, end, what: CallKind::Write { value, answer: result } }
 }
 
 fn lost(start: u64, value: u64) -> Call {
-    let what = CallKind::Write { value, answer: None };
-    Call { client: 1, manager: 0, key: 0, start, end: u64::MAX, what }
+    let kind = CallKind::Write { value, answer: None };
+    Call { client: 1, manager: 0, key: 0, start, end: u64::MAX, what: kind }
 }
 
 fn read(start: u64, end: u64, value: u64, version: u32, index: u64) -> Call {
-    let what = CallKind::Read { value, answer: CallResult { version, index } };
-    Call { client: 2, manager: 0, key: 0, start, end, what }
+    let kind = CallKind::Read { value, answer: CallResult { version, index } };
+    Call { client: 2, manager: 0, key: 0, start, end, what: kind }
 }
 
 fn assert_valid(calls: &[Call]) {
@@ -27,8 +27,8 @@ fn assert_valid(calls: &[Call]) {
 /// Asserts that the version-based checker reports a violation containing `word`. The search-based
 /// checker must find a violation if and only if `is_seen_without_versions` is set.
 fn assert_violation(calls: &[Call], word: &str, is_seen_without_versions: bool) {
-    let found = violations(calls);
-    assert!(found.iter().any(|one| one.contains(word)), "expected {word:?}: {found:?}");
+    let messages = violations(calls);
+    assert!(messages.iter().any(|message| message.contains(word)), "expected {word:?}: {messages:?}");
     assert_eq!(judge(calls) == Verdict::NotLinearizable, is_seen_without_versions);
 }
 
@@ -51,9 +51,9 @@ fn a_stale_read_is_found() {
     // The stale read is found even if its index is recent.
     assert_violation(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 9)], "old version", true);
     // A read returns the new value, and a later read returns the old one.
-    let two = write(20, 90, 2, 2, 7);
+    let second = write(20, 90, 2, 2, 7);
     assert_violation(
-        &[first, two, read(30, 40, 2, 2, 7), read(50, 60, 1, 1, 7)],
+        &[first, second, read(30, 40, 2, 2, 7), read(50, 60, 1, 1, 7)],
         "old version",
         true,
     );

@@ -28,47 +28,47 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// How long the first write may take after all faults are healed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the clients until the `happens` closure returns. Returns the history of their calls, and a
+/// Runs the clients until the `action` closure returns. Returns the history of their calls, and a
 /// message for each progress check that failed afterward.
-pub fn run_during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
-    let first = Client::new(nodes, 0, Instant::now());
+pub fn run_during(nodes: &[Node], action: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
+    let setup_client = Client::new(nodes, 0, Instant::now());
     let is_over = AtomicBool::new(false);
-    let values = AtomicU64::new(1);
-    let start = first.start;
-    let calls = Mutex::new((0..KEYS).map(|key| first.create(key)).collect::<Vec<_>>());
+    let next_value = AtomicU64::new(1);
+    let start = setup_client.start;
+    let calls = Mutex::new((0..KEYS).map(|key| setup_client.create(key)).collect::<Vec<_>>());
     thread::scope(|scope| {
         for number in 0..CLIENTS {
             let is_over = &is_over;
-            let values = &values;
+            let next_value = &next_value;
             let calls = &calls;
             scope.spawn(move || {
-                let own = Client::new(nodes, number, start).work(is_over, values);
-                calls.lock().expect("no client panics").extend(own);
+                let client_calls = Client::new(nodes, number, start).work(is_over, next_value);
+                calls.lock().expect("no client panics").extend(client_calls);
             });
         }
-        let _over = StopOnDrop(&is_over);
-        happens();
+        let _stop_guard = StopOnDrop(&is_over);
+        action();
     });
     let mut calls = calls.into_inner().expect("no client panics");
     let mut stuck = Vec::new();
-    let last = Client::new(nodes, CLIENTS, start);
+    let final_client = Client::new(nodes, CLIENTS, start);
     for key in 0..KEYS {
-        match last.write_until_acknowledged(key, key % nodes.len(), &values) {
-            Some(more) => calls.extend(more),
+        match final_client.write_until_acknowledged(key, key % nodes.len(), &next_value) {
+            Some(attempts) => calls.extend(attempts),
             None => {
                 stuck.push(format!("key {key}: no progress in {PROGRESS_TIMEOUT:?} without faults"))
             }
         }
         for manager in 0..nodes.len() {
-            match last.retry(|| last.read(key, manager)) {
-                Some(read) => calls.push(read),
+            match final_client.retry(|| final_client.read(key, manager)) {
+                Some(call) => calls.push(call),
                 None => stuck.push(format!(
                     "manager {manager} serves no reads after the faults were healed"
                 )),
             }
         }
     }
-    stuck.extend((0..KEYS).filter_map(|key| last.differs(key)));
+    stuck.extend((0..KEYS).filter_map(|key| final_client.differs(key)));
     (calls, stuck)
 }
 
@@ -98,23 +98,23 @@ impl Client {
         let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         let path = "/coffer.v1.Configs/Create";
         let start = micros(self.start);
-        let made = self.wires[0].call_within(PROGRESS_TIMEOUT, path, request.encode_to_vec());
-        let made = made.expect("the manager responds in time").expect("the config is created");
-        let made = CreateSecretsResponse::decode(&made[..]).expect("the response decodes");
-        let answer = Some(CallResult { version: 1, index: made.index });
-        let what = CallKind::Write { value: 0, answer };
+        let response = self.wires[0].call_within(PROGRESS_TIMEOUT, path, request.encode_to_vec());
+        let response = response.expect("the manager responds in time").expect("the config is created");
+        let response = CreateSecretsResponse::decode(&response[..]).expect("the response decodes");
+        let result = Some(CallResult { version: 1, index: response.index });
+        let kind = CallKind::Write { value: 0, answer: result };
         let end = micros(self.start);
-        Call { client: self.number, manager: 0, key, start, end, what }
+        Call { client: self.number, manager: 0, key, start, end, what: kind }
     }
 
-    fn work(self, is_over: &AtomicBool, values: &AtomicU64) -> Vec<Call> {
+    fn work(self, is_over: &AtomicBool, next_value: &AtomicU64) -> Vec<Call> {
         let mut rng = SeededRng::new(0x1234_5678 + self.number as u64 * 77);
         let mut calls = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
             let key = rng.below(KEYS);
             let manager = rng.below(self.wires.len());
             if rng.below(3) == 0 {
-                let value = values.fetch_add(1, Ordering::Relaxed);
+                let value = next_value.fetch_add(1, Ordering::Relaxed);
                 calls.push(self.write(key, manager, value, rng.bytes(), rng.toss()));
             } else {
                 calls.extend(self.read(key, manager));
@@ -146,15 +146,15 @@ impl Client {
         let send = |manager: usize| {
             let path = "/coffer.v1.Configs/Rotate";
             let bytes = request.encode_to_vec();
-            let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
-            let answer = RotateSecretsResponse::decode(&answer[..]).ok()?;
-            Some(CallResult { version: *answer.numbers.first()?, index: answer.index })
+            let response = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
+            let response = RotateSecretsResponse::decode(&response[..]).ok()?;
+            Some(CallResult { version: *response.numbers.first()?, index: response.index })
         };
-        let again = || if is_sent_again { send((manager + 1) % self.wires.len()) } else { None };
-        let answer = send(manager).or_else(again);
-        let end = if answer.is_some() { micros(self.start) } else { u64::MAX };
-        let what = CallKind::Write { value, answer };
-        Call { client: self.number, manager, key, start, end, what }
+        let resend = || if is_sent_again { send((manager + 1) % self.wires.len()) } else { None };
+        let result = send(manager).or_else(resend);
+        let end = if result.is_some() { micros(self.start) } else { u64::MAX };
+        let kind = CallKind::Write { value, answer: result };
+        Call { client: self.number, manager, key, start, end, what: kind }
     }
 
     fn read(&self, key: usize, manager: usize) -> Option<Call> {
@@ -162,29 +162,29 @@ impl Client {
         let path = "/coffer.v1.Configs/Inspect";
         let bytes = request.encode_to_vec();
         let start = micros(self.start);
-        let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
+        let response = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
         let end = micros(self.start);
-        let answer = InspectSecretResponse::decode(&answer[..]).ok()?;
-        let config = answer.value?;
+        let response = InspectSecretResponse::decode(&response[..]).ok()?;
+        let config = response.value?;
         let value = std::str::from_utf8(&config.data).ok()?.parse().ok()?;
-        let answer = CallResult { version: config.current, index: answer.index };
-        let what = CallKind::Read { value, answer };
-        Some(Call { client: self.number, manager, key, start, end, what })
+        let result = CallResult { version: config.current, index: response.index };
+        let kind = CallKind::Read { value, answer: result };
+        Some(Call { client: self.number, manager, key, start, end, what: kind })
     }
 
     /// Reports any disagreement between the managers about a key, once writes have stopped.
     fn differs(&self, key: usize) -> Option<String> {
         let request = InspectSecretRequest { reference: name(key) };
         let path = "/coffer.v1.Configs/Inspect";
-        let held = self.wires.iter().map(|wire| {
+        let configs = self.wires.iter().map(|wire| {
             self.retry(|| {
-                let answer = wire.call_within(CALL_TIMEOUT, path, request.encode_to_vec())?.ok()?;
-                InspectSecretResponse::decode(&answer[..]).ok()?.value
+                let response = wire.call_within(CALL_TIMEOUT, path, request.encode_to_vec())?.ok()?;
+                InspectSecretResponse::decode(&response[..]).ok()?.value
             })
         });
-        let held: Vec<_> = held.collect();
-        let is_same = held.iter().all(|one| *one == held[0]);
-        (!is_same).then(|| format!("managers disagree about key {key}: {held:?}"))
+        let configs: Vec<_> = configs.collect();
+        let is_same = configs.iter().all(|config| *config == configs[0]);
+        (!is_same).then(|| format!("managers disagree about key {key}: {configs:?}"))
     }
 
     /// Writes until one attempt is acknowledged. Returns all attempts, including the unanswered
@@ -193,11 +193,11 @@ impl Client {
         &self,
         key: usize,
         manager: usize,
-        values: &AtomicU64,
+        next_value: &AtomicU64,
     ) -> Option<Vec<Call>> {
         let mut calls = Vec::new();
         self.retry(|| {
-            let value = values.fetch_add(1, Ordering::Relaxed);
+            let value = next_value.fetch_add(1, Ordering::Relaxed);
             let id = coffer_tests::scratch::random_number().to_le_bytes().repeat(2);
             let id = id.try_into().expect("two u64 values are 16 bytes");
             calls.push(self.write(key, manager, value, id, false));
@@ -206,12 +206,12 @@ impl Client {
         Some(calls)
     }
 
-    fn retry<T>(&self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    fn retry<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
         let start = Instant::now();
         while start.elapsed() < PROGRESS_TIMEOUT {
-            let found = look();
-            if found.is_some() {
-                return found;
+            let result = attempt();
+            if result.is_some() {
+                return result;
             }
             thread::sleep(PAUSE);
         }

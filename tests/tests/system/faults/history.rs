@@ -39,8 +39,8 @@ impl Call {
 
     pub fn answer(&self) -> Option<CallResult> {
         match self.what {
-            CallKind::Write { answer, .. } => answer,
-            CallKind::Read { answer, .. } => Some(answer),
+            CallKind::Write { answer: result, .. } => result,
+            CallKind::Read { answer: result, .. } => Some(result),
         }
     }
 

@@ -20,23 +20,23 @@ const KINDS: usize = 19;
 const STEPS_SECS: [i64; 4] = [3_600, -3_600, 31_536_000, -31_536_000];
 
 /// Injects faults for the duration `length`, and then clears all faults.
-pub fn inject_faults(ring: &FaultyCluster, rng: &mut SeededRng, length: Duration) {
+pub fn inject_faults(cluster: &FaultyCluster, rng: &mut SeededRng, length: Duration) {
     let start = Instant::now();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        let guest = scope.spawn(|| cycle_guest(ring, &is_over, start));
-        let over = StopOnDrop(&is_over);
-        run_fault_rounds(ring, rng, start, length);
-        drop(over);
+        let guest = scope.spawn(|| cycle_guest(cluster, &is_over, start));
+        let stop_guard = StopOnDrop(&is_over);
+        run_fault_rounds(cluster, rng, start, length);
+        drop(stop_guard);
         println!(
             "the guest joined {} times",
             guest.join().expect("the guest thread does not panic")
         );
     });
-    ring.wait_until_recovered();
+    cluster.wait_until_recovered();
 }
 
-fn run_fault_rounds(ring: &FaultyCluster, rng: &mut SeededRng, start: Instant, length: Duration) {
+fn run_fault_rounds(cluster: &FaultyCluster, rng: &mut SeededRng, start: Instant, length: Duration) {
     let mut round = 0;
     // Each kind of fault occurs once every `KINDS` rounds, in random order.
     let mut kinds: Vec<usize> = Vec::new();
@@ -45,107 +45,107 @@ fn run_fault_rounds(ring: &FaultyCluster, rng: &mut SeededRng, start: Instant, l
             kinds = (0..KINDS).collect();
         }
         let kind = kinds.swap_remove(rng.below(kinds.len()));
-        let victim = victim(ring, rng);
-        let word = one(ring, rng, kind, victim);
-        println!("{:>6} ms: {word}", start.elapsed().as_millis());
+        let victim = victim(cluster, rng);
+        let description = one(cluster, rng, kind, victim);
+        println!("{:>6} ms: {description}", start.elapsed().as_millis());
         sleep(Duration::from_millis(
             u64::try_from(500 + rng.below(FAULT_DURATION_MS)).expect("the duration fits in u64"),
         ));
         round += 1;
         // Sometimes skip healing, so that the next fault overlaps this one.
         if round % 3 != 0 {
-            ring.heal();
+            cluster.heal();
             sleep(Duration::from_millis(300));
         }
     }
-    ring.heal();
+    cluster.heal();
 }
 
 /// Picks the leader half of the time, and a random manager otherwise.
-fn victim(ring: &FaultyCluster, rng: &mut SeededRng) -> usize {
-    let any = rng.below(ring.nodes.len());
-    if rng.toss() { ring.leader().unwrap_or(any) } else { any }
+fn victim(cluster: &FaultyCluster, rng: &mut SeededRng) -> usize {
+    let random_index = rng.below(cluster.nodes.len());
+    if rng.toss() { cluster.leader().unwrap_or(random_index) } else { random_index }
 }
 
-fn one(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) -> String {
-    let count = ring.nodes.len();
+fn one(cluster: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) -> String {
+    let count = cluster.nodes.len();
     let others = || (0..count).filter(move |other| *other != victim);
     match kind {
         0 | 1 => {
-            ring.kill(victim);
+            cluster.kill(victim);
             if rng.toss() {
-                ring.start(victim);
+                cluster.start(victim);
             }
             format!("{victim} is killed")
         }
         2 => {
-            ring.end(victim);
-            ring.start(victim);
+            cluster.end(victim);
+            cluster.start(victim);
             format!("{victim} is stopped and started")
         }
         3 => {
-            ring.signal(victim, Signal::STOP);
+            cluster.signal(victim, Signal::STOP);
             format!("{victim} is frozen")
         }
         4 => {
             for other in others() {
-                ring.rule(victim, other, |rule| rule.is_held = true);
-                ring.rule(other, victim, |rule| rule.is_held = true);
+                cluster.rule(victim, other, |rule| rule.is_held = true);
+                cluster.rule(other, victim, |rule| rule.is_held = true);
             }
             format!("{victim} is cut off")
         }
         5 => {
-            others().for_each(|other| ring.rule(victim, other, |rule| rule.is_held = true));
+            others().for_each(|other| cluster.rule(victim, other, |rule| rule.is_held = true));
             format!("traffic from {victim} is blocked")
         }
         6 => {
-            others().for_each(|other| ring.rule(other, victim, |rule| rule.is_held = true));
+            others().for_each(|other| cluster.rule(other, victim, |rule| rule.is_held = true));
             format!("traffic to {victim} is blocked")
         }
         7 => {
             let other = (victim + 1) % count;
-            ring.rule(victim, other, |rule| rule.is_held = true);
-            ring.rule(other, victim, |rule| rule.is_held = true);
+            cluster.rule(victim, other, |rule| rule.is_held = true);
+            cluster.rule(other, victim, |rule| rule.is_held = true);
             format!("{victim} and {other} are cut off from each other")
         }
         8 => {
             let delay = u64::try_from(10 + rng.below(150)).expect("the duration fits in u64");
             for (from, to) in pairs(count) {
-                ring.rule(from, to, |rule| rule.delay_ms = delay);
+                cluster.rule(from, to, |rule| rule.delay_ms = delay);
             }
             format!("all traffic is delayed by {delay} ms and reordered")
         }
         9 => {
             for (from, to) in pairs(count) {
-                ring.rule(from, to, |rule| rule.breaks += 1);
+                cluster.rule(from, to, |rule| rule.breaks += 1);
             }
             "every connection breaks".to_owned()
         }
         10 => {
-            (0..count).for_each(|at| ring.kill(at));
-            (0..count).for_each(|at| ring.start(at));
+            (0..count).for_each(|i| cluster.kill(i));
+            (0..count).for_each(|i| cluster.start(i));
             "all managers are killed and restarted".to_owned()
         }
         11 => {
             for (from, to) in pairs(count) {
-                ring.rule(from, to, |rule| rule.lost_percent = 5);
+                cluster.rule(from, to, |rule| rule.lost_percent = 5);
             }
             "5% of packets are lost and retransmitted".to_owned()
         }
         12 | 13 => {
             let seconds = STEPS_SECS[rng.below(STEPS_SECS.len())];
-            faketime::step(&ring.nodes[victim], seconds);
+            faketime::step(&cluster.nodes[victim], seconds);
             format!("the clock of {victim} steps by {seconds} s")
         }
-        _ => disk(ring, rng, kind),
+        _ => disk(cluster, rng, kind),
     }
 }
 
 /// Injects a disk fault on the manager that has the fault-injecting disk, and returns a description
 /// of the fault.
-fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
-    let (at, disk) = ring.disk();
-    let what = match kind {
+fn disk(cluster: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
+    let (manager, disk) = cluster.disk();
+    let description = match kind {
         12 | 14 => {
             disk.set(|faults| faults.is_full = true);
             "is full"
@@ -167,37 +167,37 @@ fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
             sleep(Duration::from_millis(
                 u64::try_from(200 + rng.below(500)).expect("the duration fits in u64"),
             ));
-            ring.kill(at);
+            cluster.kill(manager);
             "loses power while it is slow"
         }
     };
-    format!("the disk of {at} {what}")
+    format!("the disk of {manager} {description}")
 }
 
 /// Makes the extra (guest) manager repeatedly join as a voter and leave, until `is_over` is set.
 /// Steps that fail because of other faults are retried. The guest never rejoins while its previous
 /// identity is still a member.
-pub fn cycle_guest(ring: &FaultyCluster, is_over: &AtomicBool, start: Instant) -> usize {
-    let goes_on = || !is_over.load(Ordering::Relaxed);
+pub fn cycle_guest(cluster: &FaultyCluster, is_over: &AtomicBool, start: Instant) -> usize {
+    let should_continue = || !is_over.load(Ordering::Relaxed);
     let mut visits = 0;
-    while goes_on() {
-        if !ring.join(ring.guest) {
-            ring.guest.coffer(&["cluster", "leave", "--force"]);
+    while should_continue() {
+        if !cluster.join(cluster.guest) {
+            cluster.guest.coffer(&["cluster", "leave", "--force"]);
             continue;
         }
         visits += 1;
-        let id = wait_for("the guest reports its node ID", || status(ring.guest));
+        let id = wait_for("the guest reports its node ID", || status(cluster.guest));
         let id = text(&id, "NodeID");
         println!("{:>6} ms: the guest joined as {id}", start.elapsed().as_millis());
         sleep(Duration::from_millis(1_500));
-        let by = &ring.nodes[visits % ring.nodes.len()];
+        let manager = &cluster.nodes[visits % cluster.nodes.len()];
         if visits % 2 == 0 {
-            by.coffer(&["node", "demote", &id]);
+            manager.coffer(&["node", "demote", &id]);
         }
-        ring.guest.coffer(&["cluster", "leave", "--force"]);
+        cluster.guest.coffer(&["cluster", "leave", "--force"]);
         // The guest leaves even without a majority, and then remains a member until it is removed.
-        while goes_on() && by.coffer(&["node", "rm", "--force", &id]).code != Some(0) {
-            by.coffer(&["node", "demote", &id]);
+        while should_continue() && manager.coffer(&["node", "rm", "--force", &id]).code != Some(0) {
+            manager.coffer(&["node", "demote", &id]);
             sleep(Duration::from_millis(100));
         }
     }

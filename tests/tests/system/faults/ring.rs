@@ -25,12 +25,12 @@ pub struct FaultyCluster<'a> {
 /// Returns `COUNT` nodes, plus a guest node that will repeatedly join and leave. Each node
 /// advertises its proxy's address instead of its own.
 pub fn nodes<const COUNT: usize>() -> Vec<Node> {
-    let prepared = |node: Node| {
+    let prepare = |node: Node| {
         let node = node.with_address().behind(&own_address()).with_log_segments_of(1 << 20);
         let environment = faketime::environment(&node);
         node.with_environment(environment)
     };
-    (0..=COUNT).map(|_| prepared(Node::for_test())).collect()
+    (0..=COUNT).map(|_| prepare(Node::for_test())).collect()
 }
 
 impl<'a> FaultyCluster<'a> {
@@ -46,32 +46,32 @@ impl<'a> FaultyCluster<'a> {
         let daemons = nodes.iter().map(|_| Mutex::new(None)).collect();
         let (guest, nodes) = nodes.split_last().expect("there is a guest");
         let mut rng = SeededRng::new(seed);
-        let bad = rng.below(nodes.len());
-        let disk = (bad, BadDisk::under(&nodes[bad]));
+        let faulty_index = rng.below(nodes.len());
+        let disk = (faulty_index, BadDisk::under(&nodes[faulty_index]));
         let rng = Mutex::new(rng);
-        let ring = Self { nodes, guest, daemons, proxies, disk, rng };
-        for (at, node) in nodes.iter().enumerate() {
-            ring.start(at);
-            if at == 0 {
+        let cluster = Self { nodes, guest, daemons, proxies, disk, rng };
+        for (index, node) in nodes.iter().enumerate() {
+            cluster.start(index);
+            if index == 0 {
                 node.coffer(&["cluster", "init"]).assert_ok();
             } else {
-                ring.join(node);
+                cluster.join(node);
             }
         }
-        ring.start(nodes.len());
-        ring
+        cluster.start(nodes.len());
+        cluster
     }
 
     /// Joins a node to the cluster through the first manager. Returns whether the join succeeded.
     pub fn join(&self, node: &Node) -> bool {
         let output = self.nodes[0].coffer(&["cluster", "join-token", "-q", "manager"]);
         let proxy_addr = self.nodes[0].advertised().expect("the node has an address");
-        let join = ["cluster", "join", "--token", output.stdout.trim(), proxy_addr];
-        output.code == Some(0) && node.coffer(&join).code == Some(0)
+        let join_args = ["cluster", "join", "--token", output.stdout.trim(), proxy_addr];
+        output.code == Some(0) && node.coffer(&join_args).code == Some(0)
     }
 
-    fn daemon(&self, at: usize) -> MutexGuard<'_, Option<Daemon<'a>>> {
-        self.daemons[at].lock().unwrap_or_else(PoisonError::into_inner)
+    fn daemon(&self, index: usize) -> MutexGuard<'_, Option<Daemon<'a>>> {
+        self.daemons[index].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the faulty disk and the index of its manager.
@@ -79,70 +79,70 @@ impl<'a> FaultyCluster<'a> {
         (self.disk.0, &self.disk.1)
     }
 
-    fn disk_of(&self, at: usize) -> Option<&BadDisk> {
-        (self.disk.0 == at).then_some(&self.disk.1)
+    fn disk_of(&self, index: usize) -> Option<&BadDisk> {
+        (self.disk.0 == index).then_some(&self.disk.1)
     }
 
-    fn node(&self, at: usize) -> &'a Node {
-        self.nodes.get(at).unwrap_or(self.guest)
+    fn node(&self, index: usize) -> &'a Node {
+        self.nodes.get(index).unwrap_or(self.guest)
     }
 
     /// Clears any faults on a manager's disk, and starts the manager if it is not running.
-    pub fn start(&self, at: usize) {
-        let mut daemon = self.daemon(at);
-        if let Some(disk) = self.disk_of(at) {
+    pub fn start(&self, index: usize) {
+        let mut daemon = self.daemon(index);
+        if let Some(disk) = self.disk_of(index) {
             disk.set(|faults| faults.heal());
         }
         if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
-            self.forget_unflushed(at);
+            self.forget_unflushed(index);
         }
         if daemon.is_none() {
-            let started = Daemon::spawn(self.node(at), self.node(at).cofferd());
-            self.proxies.set_pid(at, Some(started.pid()));
-            *daemon = Some(started.ready());
+            let spawned = Daemon::spawn(self.node(index), self.node(index).cofferd());
+            self.proxies.set_pid(index, Some(spawned.pid()));
+            *daemon = Some(spawned.ready());
         }
     }
 
-    fn forget_unflushed(&self, at: usize) {
-        if let Some(disk) = self.disk_of(at) {
+    fn forget_unflushed(&self, index: usize) {
+        if let Some(disk) = self.disk_of(index) {
             disk.power_on(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         }
     }
 
     /// Kills a manager with SIGKILL. If the manager uses the faulty disk, also simulates a power
     /// loss on that disk.
-    pub fn kill(&self, at: usize) {
-        self.proxies.set_pid(at, None);
-        let Some(daemon) = self.daemon(at).take() else { return };
+    pub fn kill(&self, index: usize) {
+        self.proxies.set_pid(index, None);
+        let Some(daemon) = self.daemon(index).take() else { return };
         daemon.signal(Signal::KILL);
-        if let Some(disk) = self.disk_of(at) {
+        if let Some(disk) = self.disk_of(index) {
             disk.power_off();
         }
         daemon.kill();
-        self.forget_unflushed(at);
+        self.forget_unflushed(index);
     }
 
     /// Stops a manager with SIGTERM and waits for it to exit.
-    pub fn end(&self, at: usize) {
-        let mut daemon = self.daemon(at);
-        if let Some(disk) = self.disk_of(at) {
+    pub fn end(&self, index: usize) {
+        let mut daemon = self.daemon(index);
+        if let Some(disk) = self.disk_of(index) {
             disk.set(|faults| faults.heal());
         }
         if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
-            return self.forget_unflushed(at);
+            return self.forget_unflushed(index);
         }
         if let Some(daemon) = daemon.take() {
             daemon.signal(Signal::CONT);
             daemon.stop_with(Signal::TERM);
         }
-        self.proxies.set_pid(at, None);
+        self.proxies.set_pid(index, None);
     }
 
     /// Sends a signal to a manager if it is running.
-    pub fn signal(&self, at: usize, signal: Signal) {
-        if let Some(daemon) = self.daemon(at).as_ref() {
+    pub fn signal(&self, index: usize, signal: Signal) {
+        if let Some(daemon) = self.daemon(index).as_ref() {
             daemon.signal(signal);
         }
     }
@@ -155,10 +155,10 @@ impl<'a> FaultyCluster<'a> {
     /// Clears all faults and starts every manager.
     pub fn heal(&self) {
         self.proxies.heal();
-        for at in 0..self.nodes.len() {
-            self.signal(at, Signal::CONT);
-            faketime::step(&self.nodes[at], 0);
-            self.start(at);
+        for index in 0..self.nodes.len() {
+            self.signal(index, Signal::CONT);
+            faketime::step(&self.nodes[index], 0);
+            self.start(index);
         }
     }
 

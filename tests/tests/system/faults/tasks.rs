@@ -29,58 +29,58 @@ struct SupervisedCluster<'a> {
 }
 
 impl SupervisedCluster<'_> {
-    fn start(&mut self, at: usize) {
-        let node = &self.nodes[at];
-        self.daemons[at] = None;
-        self.daemons[at] = Some(Daemon::start(node, node.supervisor()));
+    fn start(&mut self, index: usize) {
+        let node = &self.nodes[index];
+        self.daemons[index] = None;
+        self.daemons[index] = Some(Daemon::start(node, node.supervisor()));
     }
 
     /// Injects one fault, clears it again, and returns a description of the fault.
     fn inject_fault(&mut self, rng: &mut SeededRng) -> String {
         let kind = rng.below(KINDS);
-        let at = rng.below(self.nodes.len());
-        let lasts =
+        let index = rng.below(self.nodes.len());
+        let duration =
             Duration::from_millis(u64::try_from(300 + rng.below(FAULT_DURATION_MS)).unwrap());
         match kind {
             0 => {
-                let daemon = supervisor::daemon(&self.nodes[at]);
+                let daemon = supervisor::daemon(&self.nodes[index]);
                 // Ignore errors, because the daemon may have just been replaced.
                 daemon.signal(Signal::KILL).ok();
-                format!("the daemon of {at} is killed")
+                format!("the daemon of {index} is killed")
             }
             1 => {
-                let daemon = supervisor::daemon(&self.nodes[at]);
+                let daemon = supervisor::daemon(&self.nodes[index]);
                 daemon.signal(Signal::STOP).ok();
-                sleep(lasts);
+                sleep(duration);
                 daemon.signal(Signal::CONT).ok();
-                format!("the daemon of {at} is frozen for {lasts:?}")
+                format!("the daemon of {index} is frozen for {duration:?}")
             }
             2 => {
-                self.hosts.cut(at, true);
-                sleep(lasts);
-                self.hosts.cut(at, false);
-                format!("{at} is cut off for {lasts:?}")
+                self.hosts.cut(index, true);
+                sleep(duration);
+                self.hosts.cut(index, false);
+                format!("{index} is cut off for {duration:?}")
             }
             3 => {
-                self.kill_supervisor(at);
-                supervisor::kill_orphan(&self.nodes[at]);
-                sleep(lasts);
-                self.start(at);
-                format!("{at} loses power for {lasts:?}")
+                self.kill_supervisor(index);
+                supervisor::kill_orphan(&self.nodes[index]);
+                sleep(duration);
+                self.start(index);
+                format!("{index} loses power for {duration:?}")
             }
             _ => {
                 // The daemon runs without its supervisor for a while.
-                self.kill_supervisor(at);
-                sleep(lasts);
-                supervisor::kill_orphan(&self.nodes[at]);
-                self.start(at);
-                format!("the supervisor of {at} is killed, and its daemon {lasts:?} later")
+                self.kill_supervisor(index);
+                sleep(duration);
+                supervisor::kill_orphan(&self.nodes[index]);
+                self.start(index);
+                format!("the supervisor of {index} is killed, and its daemon {duration:?} later")
             }
         }
     }
 
-    fn kill_supervisor(&self, at: usize) {
-        let supervisor = self.daemons[at].as_ref();
+    fn kill_supervisor(&self, index: usize) {
+        let supervisor = self.daemons[index].as_ref();
         supervisor.inspect(|supervisor| supervisor.signal(Signal::KILL));
     }
 }
@@ -99,32 +99,32 @@ impl Drop for SupervisedCluster<'_> {
 
 /// Creates a directory that every task can see and write to.
 fn open_folder() -> PathBuf {
-    let built = coffer_tests::binaries::target_dir();
+    let target_dir = coffer_tests::binaries::target_dir();
     // Tasks have private temporary directories, so they cannot see a build directory that is inside
     // one of the host's.
-    let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| built.starts_with(own));
-    let parent = if is_hidden { Path::new("/var/cache") } else { &built };
-    let folder = parent.join(coffer_tests::scratch::random_name());
-    fs::create_dir_all(&folder).unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).unwrap();
-    folder
+    let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|temp_dir| target_dir.starts_with(temp_dir));
+    let parent = if is_hidden { Path::new("/var/cache") } else { &target_dir };
+    let dir = parent.join(coffer_tests::scratch::random_name());
+    fs::create_dir_all(&dir).unwrap();
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777)).unwrap();
+    dir
 }
 
 /// Rotates both secrets together until `is_over` is set.
-fn rotate(nodes: &[Node], folder: &Path, is_over: &AtomicBool, done: &AtomicUsize) {
+fn rotate(nodes: &[Node], dir: &Path, is_over: &AtomicBool, rotations: &AtomicUsize) {
     for round in 1.. {
         if is_over.load(Ordering::Relaxed) {
             return;
         }
         let value = format!("v{round}");
-        let by = &nodes[round % nodes.len()];
-        let file = folder.join("value");
+        let manager = &nodes[round % nodes.len()];
+        let file = dir.join("value");
         fs::write(&file, &value).unwrap();
         let file = file.display();
-        if by.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).code
+        if manager.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).code
             == Some(0)
         {
-            done.store(round, Ordering::Relaxed);
+            rotations.store(round, Ordering::Relaxed);
         }
         sleep(Duration::from_millis(20));
     }
@@ -133,7 +133,7 @@ fn rotate(nodes: &[Node], folder: &Path, is_over: &AtomicBool, done: &AtomicUsiz
 fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
     let mut supervised =
         SupervisedCluster { hosts, nodes, daemons: nodes.iter().map(|_| None).collect() };
-    (0..nodes.len()).for_each(|at| supervised.start(at));
+    (0..nodes.len()).for_each(|i| supervised.start(i));
     let (first, others) = nodes.split_first().unwrap();
     first.coffer(&["cluster", "init"]).assert_ok();
     let token = cluster::token(first, "manager");
@@ -146,10 +146,10 @@ fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
 #[ignore = "needs root: run .ci/run"]
 fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let hosts = Hosts::for_test(3);
-    let folder = open_folder();
-    let log = folder.join("log");
+    let dir = open_folder();
+    let log = dir.join("log");
     let reader = reader::command(log.to_str());
-    let nodes: Vec<Node> = (0..3).map(|at| Node::for_test().on_host(&hosts, at)).collect();
+    let nodes: Vec<Node> = (0..3).map(|i| Node::for_test().on_host(&hosts, i)).collect();
     let length = super::length(SHORT);
     let seed = SeededRng::seed();
     println!(
@@ -163,48 +163,48 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     }
     fs::write(&log, "").unwrap();
     fs::set_permissions(&log, fs::Permissions::from_mode(0o666)).unwrap();
-    let create = ["service", "create", "-d", "--mode", "global", "--restart-delay", "100ms"];
-    let web = ["--name", "web", "--secret", "a", "--secret", "b", "--env"];
+    let create_args = ["service", "create", "-d", "--mode", "global", "--restart-delay", "100ms"];
+    let web_args = ["--name", "web", "--secret", "a", "--secret", "b", "--env"];
     let reader: Vec<_> = reader.iter().map(String::as_str).collect();
-    let all = [&create[..], &web, &["TASK={{.Task.ID}}", "--"], &reader].concat();
-    wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
-    let other = ["--name", "other", "--secret", "c", "--", "sleep", "1000000"];
-    first.coffer(&[&create[..], &other].concat()).assert_ok();
+    let args = [&create_args[..], &web_args, &["TASK={{.Task.ID}}", "--"], &reader].concat();
+    wait_until("the cluster supports templates", || first.coffer(&args).code == Some(0));
+    let other_args = ["--name", "other", "--secret", "c", "--", "sleep", "1000000"];
+    first.coffer(&[&create_args[..], &other_args].concat()).assert_ok();
     let output = || parse_reader_output(&fs::read_to_string(&log).unwrap());
-    let reached = |value: &str| output().0.iter().filter(|seen| seen.value == value).count();
-    wait_until("all tasks read the first value", || reached("v0") >= 3);
+    let readers_of = |value: &str| output().0.iter().filter(|reading| reading.value == value).count();
+    wait_until("all tasks read the first value", || readers_of("v0") >= 3);
     let is_over = AtomicBool::new(false);
-    let done = AtomicUsize::new(0);
+    let rotations = AtomicUsize::new(0);
     let start = Instant::now();
     thread::scope(|scope| {
-        let _over = StopOnDrop(&is_over);
-        scope.spawn(|| rotate(&nodes, &folder, &is_over, &done));
+        let _stop_guard = StopOnDrop(&is_over);
+        scope.spawn(|| rotate(&nodes, &dir, &is_over, &rotations));
         while start.elapsed() < length {
-            let word = supervised.inject_fault(&mut rng);
-            println!("{:>6} ms: {word}", start.elapsed().as_millis());
+            let description = supervised.inject_fault(&mut rng);
+            println!("{:>6} ms: {description}", start.elapsed().as_millis());
             sleep(Duration::from_millis(u64::try_from(rng.below(FAULT_DURATION_MS)).unwrap()));
         }
     });
-    let last = folder.join("last");
-    fs::write(&last, "last").unwrap();
-    let both = ["a", "b"].map(|name| format!("{name}={}", last.display()));
+    let last_file = dir.join("last");
+    fs::write(&last_file, "last").unwrap();
+    let assignments = ["a", "b"].map(|name| format!("{name}={}", last_file.display()));
     wait_until("the final rotation succeeds", || {
-        first.coffer(&["secret", "rotate", &both[0], &both[1]]).code == Some(0)
+        first.coffer(&["secret", "rotate", &assignments[0], &assignments[1]]).code == Some(0)
     });
-    wait_until("all tasks read the final value", || reached("last") >= 3);
-    let (seen, faults) = output();
+    wait_until("all tasks read the final value", || readers_of("last") >= 3);
+    let (readings, faults) = output();
     // Readers whose supervisor died get errors until they are stopped.
-    let (failed, wrong): (Vec<_>, Vec<_>) =
+    let (failed, violations): (Vec<_>, Vec<_>) =
         faults.into_iter().partition(|line| line.split(' ').nth(1) == Some("failed"));
     println!(
         "seed {seed}: {} rotations, {} changes seen, {} reads failed after a supervisor died",
-        done.into_inner(),
-        seen.len(),
+        rotations.into_inner(),
+        readings.len(),
         failed.len()
     );
-    assert_eq!(wrong, Vec::<String>::new(), "seed {seed}");
+    assert_eq!(violations, Vec::<String>::new(), "seed {seed}");
     for daemon in supervised.daemons.iter_mut().rev().filter_map(Option::take) {
         daemon.stop();
     }
-    fs::remove_dir_all(&folder).ok();
+    fs::remove_dir_all(&dir).ok();
 }

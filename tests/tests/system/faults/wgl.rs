@@ -21,9 +21,9 @@ pub enum Verdict {
 pub fn judge(calls: &[Call]) -> Verdict {
     let mut calls = calls.to_vec();
     // A write with an unknown outcome can be dropped if it was never read.
-    let read: HashSet<u64> =
+    let read_values: HashSet<u64> =
         calls.iter().filter(|call| !call.is_write()).map(Call::value).collect();
-    calls.retain(|call| call.end != u64::MAX || read.contains(&call.value()));
+    calls.retain(|call| call.end != u64::MAX || read_values.contains(&call.value()));
     calls.sort_by_key(|call| (call.start, call.end));
     Search { calls: &calls, seen: HashSet::new(), steps: 0 }.run()
 }
@@ -44,7 +44,7 @@ struct Placed {
 
 impl Search<'_> {
     fn run(&mut self) -> Verdict {
-        let mut done = vec![0_u64; self.calls.len().div_ceil(64)];
+        let mut ordered = vec![0_u64; self.calls.len().div_ceil(64)];
         let mut value = 0;
         let mut from = 0;
         let mut path = Vec::<Placed>::new();
@@ -53,12 +53,12 @@ impl Search<'_> {
             if self.steps > STEPS_MAX {
                 return Verdict::Unknown;
             }
-            if self.is_over(&done) {
+            if self.is_over(&ordered) {
                 return Verdict::Linearizable;
             }
-            if let Some(call) = self.next(&done, value, from) {
+            if let Some(call) = self.next(&ordered, value, from) {
                 path.push(Placed { call, value_before: value });
-                set(&mut done, call, true);
+                set(&mut ordered, call, true);
                 value = self.calls[call].value();
                 from = 0;
                 continue;
@@ -66,47 +66,47 @@ impl Search<'_> {
             let Some(Placed { call, value_before }) = path.pop() else {
                 return Verdict::NotLinearizable;
             };
-            set(&mut done, call, false);
+            set(&mut ordered, call, false);
             (value, from) = (value_before, call + 1);
         }
     }
 
     /// Returns whether every completed call has been added to the order.
-    fn is_over(&self, done: &[u64]) -> bool {
-        (0..self.calls.len()).all(|at| is_set(done, at) || self.calls[at].end == u64::MAX)
+    fn is_over(&self, ordered: &[u64]) -> bool {
+        (0..self.calls.len()).all(|index| is_set(ordered, index) || self.calls[index].end == u64::MAX)
     }
 
     /// Returns the first call, at index `from` or later, that may be ordered next and leads to a
     /// state that the search has not visited.
-    fn next(&mut self, done: &[u64], value: u64, from: usize) -> Option<usize> {
-        let open = |at: &usize| !is_set(done, *at);
-        let first_end = (0..self.calls.len()).filter(open).map(|at| self.calls[at].end).min()?;
-        for at in (from..self.calls.len()).filter(open) {
-            let call = &self.calls[at];
+    fn next(&mut self, ordered: &[u64], value: u64, from: usize) -> Option<usize> {
+        let is_pending = |index: &usize| !is_set(ordered, *index);
+        let first_end = (0..self.calls.len()).filter(is_pending).map(|index| self.calls[index].end).min()?;
+        for index in (from..self.calls.len()).filter(is_pending) {
+            let call = &self.calls[index];
             if call.start > first_end {
                 return None;
             }
             if !call.is_write() && call.value() != value {
                 continue;
             }
-            let mut after = done.to_vec();
-            set(&mut after, at, true);
-            if self.seen.insert((after, call.value())) {
-                return Some(at);
+            let mut next_ordered = ordered.to_vec();
+            set(&mut next_ordered, index, true);
+            if self.seen.insert((next_ordered, call.value())) {
+                return Some(index);
             }
         }
         None
     }
 }
 
-fn is_set(bits: &[u64], at: usize) -> bool {
-    bits[at / 64] & (1 << (at % 64)) != 0
+fn is_set(bits: &[u64], index: usize) -> bool {
+    bits[index / 64] & (1 << (index % 64)) != 0
 }
 
-fn set(bits: &mut [u64], at: usize, to: bool) {
-    if to {
-        bits[at / 64] |= 1 << (at % 64);
+fn set(bits: &mut [u64], index: usize, bit: bool) {
+    if bit {
+        bits[index / 64] |= 1 << (index % 64);
     } else {
-        bits[at / 64] &= !(1 << (at % 64));
+        bits[index / 64] &= !(1 << (index % 64));
     }
 }

@@ -23,16 +23,16 @@ type Frames = Box<dyn Fn(u32) -> Vec<u8>>;
 /// Reads from a connection until the daemon closes it.
 fn read_until_closed(mut connection: UnixStream) -> Vec<u8> {
     connection.set_read_timeout(Some(coffer_tests::wait::WAIT_TIMEOUT)).unwrap();
-    let mut heard = Vec::new();
-    let mut part = [0; 4096];
+    let mut received = Vec::new();
+    let mut buffer = [0; 4096];
     loop {
-        match connection.read(&mut part) {
-            Ok(0) => return heard,
-            Ok(count) => heard.extend_from_slice(&part[..count]),
+        match connection.read(&mut buffer) {
+            Ok(0) => return received,
+            Ok(count) => received.extend_from_slice(&buffer[..count]),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
                 panic!("the daemon did not close the connection")
             }
-            Err(_) => return heard,
+            Err(_) => return received,
         }
     }
 }
@@ -45,12 +45,12 @@ fn invalid_http2_closes_the_connection() {
     let mut rng = SeededRng::new(SeededRng::seed());
     let settings = frame(4, 0, 0, &[]);
     let noise: Vec<u8> = (0..1000).map(|_| u8::try_from(rng.below(256)).unwrap()).collect();
-    let huge = [PREFACE, &settings, &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat();
-    for (what, bytes) in [
+    let huge_frame = [PREFACE, &settings, &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat();
+    for (case, bytes) in [
         ("HTTP/1", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
         ("noise", noise.clone()),
         ("noise after the preface", [PREFACE, &noise].concat()),
-        ("a frame of 16 MiB", huge),
+        ("a frame of 16 MiB", huge_frame),
         ("data without a call", [PREFACE, &settings, &frame(0, 0, 1, b"data")].concat()),
         ("settings of odd length", [PREFACE, &frame(4, 0, 0, b"odd")].concat()),
         ("a window that overflows", {
@@ -66,8 +66,8 @@ fn invalid_http2_closes_the_connection() {
         // The daemon may hang up before everything is sent.
         connection.write_all(&bytes).ok();
         connection.shutdown(std::net::Shutdown::Write).ok();
-        let heard = read_until_closed(connection);
-        assert!(heard.len() < 10_000, "{what}: {} bytes", heard.len());
+        let received = read_until_closed(connection);
+        assert!(received.len() < 10_000, "{case}: {} bytes", received.len());
     }
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
@@ -85,29 +85,29 @@ fn frame_floods_on_the_socket_use_little_memory() {
     // The indexed header ":method: POST", and a never-indexed header with a 100-byte value.
     let header = [&[0x10, 1, b'x', 100][..], &[b'y'; 100]].concat();
     let start = frame(1, 0, 1, &[0x83]);
-    let more = frame(9, 0, 1, &header.repeat(100));
+    let continuation = frame(9, 0, 1, &header.repeat(100));
     let floods: [(&str, Vec<u8>, Frames); 3] = [
-        ("continuations", start, Box::new(move |_| more.clone())),
+        ("continuations", start, Box::new(move |_| continuation.clone())),
         (
             "resets",
             vec![],
             Box::new(|count| {
                 let stream = count * 2 + 1;
-                let open = frame(1, 4, stream, &[0x83, 0x86, 0x84]);
-                [open, frame(3, 0, stream, &8_u32.to_be_bytes())].concat()
+                let headers = frame(1, 4, stream, &[0x83, 0x86, 0x84]);
+                [headers, frame(3, 0, stream, &8_u32.to_be_bytes())].concat()
             }),
         ),
         ("pings", vec![], Box::new(|_| frame(6, 0, 0, &[7; 8]))),
     ];
-    for (what, first, next) in floods {
+    for (case, first_frame, next_frames) in floods {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
         connection.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
-        connection.write_all(&[PREFACE, &settings, &first].concat()).unwrap();
-        let accepted = (0..100_000).take_while(|count| connection.write_all(&next(*count)).is_ok());
-        println!("{what}: {} accepted", accepted.count());
+        connection.write_all(&[PREFACE, &settings, &first_frame].concat()).unwrap();
+        let accepted = (0..100_000).take_while(|count| connection.write_all(&next_frames(*count)).is_ok());
+        println!("{case}: {} accepted", accepted.count());
     }
-    let taken = kib(&daemon, "VmHWM") - before;
-    assert!(taken < 64 << 10, "{taken} KiB");
+    let growth_kib = kib(&daemon, "VmHWM") - before;
+    assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
 }
@@ -120,38 +120,38 @@ fn idle_connections_are_evicted_for_active_clients() {
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmRSS");
     raise_descriptor_limit(4_096);
-    let mut silent = Vec::new();
-    let mut slow = None;
-    let storm = std::env::var(STORM_VARIABLE).ok().map(|count| count.parse::<usize>().unwrap());
-    for count in 0..storm.unwrap_or(TOO_MANY) {
+    let mut idle_connections = Vec::new();
+    let mut slow_connection = None;
+    let count_override = std::env::var(STORM_VARIABLE).ok().map(|count| count.parse::<usize>().unwrap());
+    for count in 0..count_override.unwrap_or(TOO_MANY) {
         let connection = wait_for("room in the backlog", || connect_nonblocking(&node).ok());
         match count % 3 {
             1 => (&connection).write_all(&PREFACE[..10]).unwrap(),
             2 => (&connection).write_all(b"GET /info HTTP/1.1\r\nHost: x\r\n").unwrap(),
             _ => {}
         }
-        if silent.len() > 4 * TOO_MANY {
+        if idle_connections.len() > 4 * TOO_MANY {
             // Drop the oldest connections, which the daemon has already closed.
-            silent.drain(..TOO_MANY);
+            idle_connections.drain(..TOO_MANY);
         }
         if count == 0 {
-            slow = connection.try_clone().ok();
+            slow_connection = connection.try_clone().ok();
         }
-        silent.push(connection);
+        idle_connections.push(connection);
     }
-    println!("{} silent connections", silent.len());
-    let mut slow = slow.expect("at least one connection was opened");
-    let mut letters = PREFACE.iter();
+    println!("{} silent connections", idle_connections.len());
+    let mut slow_connection = slow_connection.expect("at least one connection was opened");
+    let mut bytes = PREFACE.iter();
     // A connection that trickles single bytes gets no more time than the others.
     wait_until("the first connection is closed", || {
-        let gone = letters.next().is_some_and(|letter| slow.write_all(&[*letter]).is_err());
+        let is_closed = bytes.next().is_some_and(|byte| slow_connection.write_all(&[*byte]).is_err());
         std::thread::sleep(Duration::from_millis(400));
-        gone
+        is_closed
     });
     assert_still_serving(&node, &daemon, "after");
-    let taken = kib(&daemon, "VmRSS").saturating_sub(before);
-    assert!(taken < 64 << 10, "{taken} KiB");
-    drop(silent);
+    let growth_kib = kib(&daemon, "VmRSS").saturating_sub(before);
+    assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
+    drop(idle_connections);
     daemon.stop();
 }
 
@@ -186,7 +186,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         b"GET /_ping HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
     ];
     for greeting in &greetings {
-        let silent = operator.run_as(|node| {
+        let idle_connections = operator.run_as(|node| {
             let connect = |_| {
                 let mut connection = UnixStream::connect(node.socket()).unwrap();
                 // Ignore errors. The daemon evicts the oldest connection of the user who has the
@@ -196,24 +196,24 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
             };
             (0..TOO_MANY).map(connect).collect::<Vec<_>>()
         });
-        let asked = Instant::now();
+        let start = Instant::now();
         node.coffer(&["secret", "ls"]).assert_ok();
-        println!("root was answered after {:?}", asked.elapsed());
+        println!("root was answered after {:?}", start.elapsed());
         operator.coffer(&["secret", "ls"]).assert_ok();
-        drop(silent);
+        drop(idle_connections);
     }
-    let poured = operator.run_as(|node| {
+    let accepted_bytes = operator.run_as(|node| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let stream = tokio::net::UnixStream::connect(node.socket()).await.unwrap();
-            let pouring =
+            let flood =
                 flood_with_data(stream, "/coffer.v1.Secrets/List", 60, 4 << 20, 240 << 20);
-            tokio::time::timeout(Duration::from_secs(5), pouring).await
+            tokio::time::timeout(Duration::from_secs(5), flood).await
         })
     });
-    let taken = kib(&daemon, "VmHWM").saturating_sub(before);
-    println!("{poured:?} bytes accepted, memory grew by {taken} KiB");
-    assert!(taken < 128 << 10, "{taken} KiB");
+    let growth_kib = kib(&daemon, "VmHWM").saturating_sub(before);
+    println!("{accepted_bytes:?} bytes accepted, memory grew by {growth_kib} KiB");
+    assert!(growth_kib < 128 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
 }
@@ -255,8 +255,8 @@ fn ping(node: &Node) -> String {
 
 fn calls_by_this_process(node: &Node) -> Vec<String> {
     let records = node.coffer(&["audit", "--format", "{{.PID}} {{.Call}}"]).assert_ok();
-    let own = format!("{} ", std::process::id());
-    records.lines().filter_map(|line| line.strip_prefix(&own)).map(str::to_owned).collect()
+    let pid_prefix = format!("{} ", std::process::id());
+    records.lines().filter_map(|line| line.strip_prefix(&pid_prefix)).map(str::to_owned).collect()
 }
 
 /// Connects without waiting for room in the socket's backlog.

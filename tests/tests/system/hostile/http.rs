@@ -15,9 +15,9 @@ fn send_request(node: &Node, request: &[u8]) -> String {
     // The daemon may hang up before everything is sent.
     connection.write_all(request).ok();
     connection.shutdown(std::net::Shutdown::Write).ok();
-    let mut answer = Vec::new();
-    connection.read_to_end(&mut answer).ok();
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    connection.read_to_end(&mut response).ok();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 fn post(path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
@@ -34,22 +34,22 @@ fn disconnected_client_frees_its_connection_slot() {
     needs::root();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let open = || std::fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();
-    let before = open();
+    let open_fds = || std::fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();
+    let before = open_fds();
     // No event matches this filter, so the daemon never writes. It also never reads the extra
     // trailing byte.
-    let follow =
+    let request =
         b"GET /events?filters=%7B%22type%22%3A%5B%22image%22%5D%7D HTTP/1.1\r\nHost: x\r\n\r\n!";
     let mut connections = Vec::new();
     for _ in 0..20 {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
-        connection.write_all(follow).unwrap();
+        connection.write_all(request).unwrap();
         assert_eq!(connection.read(&mut [0; 12]).unwrap(), 12, "the daemon should respond");
         connections.push(connection);
     }
-    assert!(open() >= before + 20);
+    assert!(open_fds() >= before + 20);
     drop(connections);
-    wait_until("the connections are released", || open() <= before + 2);
+    wait_until("the connections are released", || open_fds() <= before + 2);
     daemon.stop();
 }
 
@@ -59,11 +59,11 @@ fn malformed_http1_requests_get_clear_errors() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmHWM");
-    let create = "/v1.51/secrets/create";
+    let create_path = "/v1.51/secrets/create";
     let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").into_bytes();
     let smuggled = b"POST /secrets/create HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\
         Transfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /secrets HTTP/1.1\r\nHost: x\r\n\r\n";
-    for (what, request, status) in [
+    for (case, request, status) in [
         ("no such path", get("/v1.51/nothing"), "404"),
         ("path traversal", get("/v1.51/secrets/../nodes"), "404"),
         ("API version too new", get("/v1.999/secrets"), "400"),
@@ -72,31 +72,31 @@ fn malformed_http1_requests_get_clear_errors() {
         ("invalid filters", get("/secrets?filters=%5B1"), "400"),
         ("unknown method", b"BREW /secrets HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), "404"),
         ("endless headers", [&b"GET / HTTP/1.1\r\nX: "[..], &[b'a'; 200_000]].concat(), "431"),
-        ("invalid JSON", post(create, "", b"{\"Name\":"), "400"),
-        ("two values", post(create, "", b"{} {}"), "400"),
-        ("wrong content type", post(create, "Content-Type: text/plain\r\n", b"{}"), "400"),
-        ("wrong types", post(create, "", br#"{"Name":{"x":1},"Labels":[]}"#), "400"),
-        ("a list", post(create, "", b"[]"), "400"),
-        ("deep nesting", post(create, "", &b"[".repeat(1 << 20)), "400"),
-        ("invalid UTF-8", post(create, "", b"{\"Name\":\"\xff\xfe\"}"), "400"),
-        ("invalid base64", post(create, "", br#"{"Name":"x","Data":"%%"}"#), "400"),
+        ("invalid JSON", post(create_path, "", b"{\"Name\":"), "400"),
+        ("two values", post(create_path, "", b"{} {}"), "400"),
+        ("wrong content type", post(create_path, "Content-Type: text/plain\r\n", b"{}"), "400"),
+        ("wrong types", post(create_path, "", br#"{"Name":{"x":1},"Labels":[]}"#), "400"),
+        ("a list", post(create_path, "", b"[]"), "400"),
+        ("deep nesting", post(create_path, "", &b"[".repeat(1 << 20)), "400"),
+        ("invalid UTF-8", post(create_path, "", b"{\"Name\":\"\xff\xfe\"}"), "400"),
+        ("invalid base64", post(create_path, "", br#"{"Name":"x","Data":"%%"}"#), "400"),
         (
             "a million values",
-            post(create, "", &[&b"["[..], &b"0,".repeat(1 << 20)].concat()),
+            post(create_path, "", &[&b"["[..], &b"0,".repeat(1 << 20)].concat()),
             "400",
         ),
-        ("5 MiB", post(create, "", &vec![b' '; 5 << 20]), "413"),
+        ("5 MiB", post(create_path, "", &vec![b' '; 5 << 20]), "413"),
         ("a Docker Engine endpoint", get("/containers/json"), "501"),
     ] {
-        let answer = send_request(&node, &request);
-        let line = answer.lines().next().unwrap_or_default().to_owned();
-        assert_eq!(line.split(' ').nth(1), Some(status), "{what}: {answer:.300}");
+        let response = send_request(&node, &request);
+        let line = response.lines().next().unwrap_or_default().to_owned();
+        assert_eq!(line.split(' ').nth(1), Some(status), "{case}: {response:.300}");
     }
     // The daemon may honor either length header, but must never serve a smuggled request.
-    let answer = send_request(&node, smuggled);
-    assert!(answer.matches("HTTP/1.1").count() <= 2 && !answer.contains("200 OK"), "{answer}");
-    let taken = kib(&daemon, "VmHWM") - before;
-    assert!(taken < 64 << 10, "{taken} KiB");
+    let response = send_request(&node, smuggled);
+    assert!(response.matches("HTTP/1.1").count() <= 2 && !response.contains("200 OK"), "{response}");
+    let growth_kib = kib(&daemon, "VmHWM") - before;
+    assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
 }

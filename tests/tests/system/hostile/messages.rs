@@ -22,12 +22,12 @@ fn invalid_utf8_is_rejected_in_common_fields() {
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let label = |key: &[u8], value: &[u8]| field(2, &[field(1, key), field(2, value)].concat());
-    let named = field(1, b"name");
+    let name_field = field(1, b"name");
     let spec = |part: &[u8]| field(1, &[field(1, b"web"), part.to_vec()].concat());
     for (path, message) in [
         ("Secrets/Create", new_value(&field(1, INVALID_UTF8))),
-        ("Secrets/Create", new_value(&[named.clone(), label(INVALID_UTF8, b"x")].concat())),
-        ("Configs/Create", new_value(&[named, label(b"x", INVALID_UTF8)].concat())),
+        ("Secrets/Create", new_value(&[name_field.clone(), label(INVALID_UTF8, b"x")].concat())),
+        ("Configs/Create", new_value(&[name_field, label(b"x", INVALID_UTF8)].concat())),
         ("Secrets/List", field(2, INVALID_UTF8)),
         ("Secrets/List", field(3, &field(1, INVALID_UTF8))),
         ("Secrets/Inspect", field(1, INVALID_UTF8)),
@@ -66,11 +66,11 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
     for depth in [101, 10_000, REQUEST_BYTES_MAX / start.len() / 2] {
         let end = varint(1000 << 3 | 4);
         let message = [start.repeat(depth), end.repeat(depth)].concat();
-        for (_, _, path, who) in CALLS {
+        for (_, _, path, rule) in CALLS {
             let code = wire.code(path, message.clone());
             // Node-to-node calls are not available on the socket.
             let is_open = matches!(
-                who,
+                rule,
                 CallRule::Root(_)
                     | CallRule::Admin(_)
                     | CallRule::Socket
@@ -99,7 +99,7 @@ fn million_tiny_fields_use_bounded_memory() {
     let wire = Wire::of(&node);
     let before = kib(&daemon, "VmHWM");
     // Try repeated fields in the request itself, and in a nested message.
-    for (path, number, is_inside) in [
+    for (path, number, is_nested) in [
         ("Secrets/Create", 1, false),
         ("Secrets/Rotate", 1, false),
         ("Configs/Activate", 1, false),
@@ -114,17 +114,17 @@ fn million_tiny_fields_use_bounded_memory() {
             [(REQUEST_BYTES_MAX - 16, Code::OutOfRange), (40 << 10, Code::InvalidArgument)]
         {
             let elements = field(number, b"").repeat(bytes / 2);
-            let message = if is_inside { field(1, &elements) } else { elements };
+            let message = if is_nested { field(1, &elements) } else { elements };
             let status = wire.call(&format!("/coffer.v1.{path}"), message).unwrap_err();
             assert_eq!(status.code(), expected, "{path}, {number}: {status}");
         }
     }
-    let unknown = number(99, 1).repeat(REQUEST_BYTES_MAX / 3 - 1);
+    let unknown_fields = number(99, 1).repeat(REQUEST_BYTES_MAX / 3 - 1);
     // Unknown fields are ignored.
-    assert_eq!(wire.code("/coffer.v1.Secrets/List", unknown), Code::Ok);
-    let taken = kib(&daemon, "VmHWM") - before;
-    assert!(taken < 64 << 10, "{taken} KiB for messages of {REQUEST_BYTES_MAX} bytes");
-    println!("peak memory growth: {taken} KiB");
+    assert_eq!(wire.code("/coffer.v1.Secrets/List", unknown_fields), Code::Ok);
+    let growth_kib = kib(&daemon, "VmHWM") - before;
+    assert!(growth_kib < 64 << 10, "{growth_kib} KiB for messages of {REQUEST_BYTES_MAX} bytes");
+    println!("peak memory growth: {growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
 }
@@ -151,8 +151,8 @@ fn oversized_message_is_rejected_without_buffering() {
             assert!(is_refused, "{path}, {length} bytes: {code:?}");
         }
     }
-    let taken = kib(&daemon, "VmHWM") - before;
-    assert!(taken < 32 << 10, "{taken} KiB");
+    let growth_kib = kib(&daemon, "VmHWM") - before;
+    assert!(growth_kib < 32 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
 }

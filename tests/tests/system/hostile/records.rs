@@ -19,12 +19,12 @@ fn records(node: &Node) -> Vec<(String, String)> {
 /// Returns the records once `cluster init` is among them. Records are written shortly after the
 /// response.
 fn initial_records(node: &Node) -> Vec<(String, String)> {
-    let mut all = Vec::new();
+    let mut recorded = Vec::new();
     wait_until("cluster init is recorded", || {
-        all = records(node);
-        !all.is_empty()
+        recorded = records(node);
+        !recorded.is_empty()
     });
-    all
+    recorded
 }
 
 // Covers case 58 in docs/attacks.md.
@@ -34,13 +34,13 @@ fn rejected_and_undecodable_calls_are_audited() {
     let daemon = node.start_cluster();
     let before = initial_records(&node).len();
     let wire = Wire::of(&node);
-    let deep = varint(1000 << 3 | 3).repeat(1_000);
+    let deeply_nested = varint(1000 << 3 | 3).repeat(1_000);
     let spec = field(1, &field(1, b"../canary"));
     let calls = [
         ("/coffer.v1.Secrets/Reveal", vec![], Code::Unimplemented),
         ("/coffer.v2.Secrets/Create", vec![], Code::Unimplemented),
         ("/coffer.v1.Secrets/Create", vec![0xff; 10], Code::Internal),
-        ("/coffer.v1.Secrets/List", deep, Code::Internal),
+        ("/coffer.v1.Secrets/List", deeply_nested, Code::Internal),
         ("/coffer.v1.Secrets/Create", vec![], Code::InvalidArgument),
         ("/coffer.v1.Secrets/Create", field(1, &spec), Code::InvalidArgument),
         ("/coffer.v1.Secrets/Inspect", field(1, b"missing"), Code::NotFound),
@@ -50,14 +50,14 @@ fn rejected_and_undecodable_calls_are_audited() {
     ];
     for (count, (path, message, code)) in calls.into_iter().enumerate() {
         assert_eq!(wire.code(path, message), code, "{path}");
-        let mut all = Vec::new();
+        let mut recorded = Vec::new();
         wait_until("the call is recorded", || {
-            all = records(&node);
-            all.len() > before + count
+            recorded = records(&node);
+            recorded.len() > before + count
         });
-        let (call, outcome) = all.last().expect("there are records");
-        let known = if code == Code::Unimplemented { "" } else { path };
-        assert_eq!((call.as_str(), outcome), (known, &format!("{code:?}")), "{all:?}");
+        let (call, outcome) = recorded.last().expect("there are records");
+        let expected_call = if code == Code::Unimplemented { "" } else { path };
+        assert_eq!((call.as_str(), outcome), (expected_call, &format!("{code:?}")), "{recorded:?}");
     }
     assert_eq!(records(&node).len() - before, 10, "one record each");
     daemon.stop();

@@ -38,10 +38,10 @@ struct Ca {
 
 fn params(name: &str, lifetime: Duration) -> CertificateParams {
     let now = Duration::from_secs(coffer_os::clock::now().secs());
-    let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
+    let to_time = |since_epoch: Duration| rcgen::date_time_ymd(1970, 1, 1) + since_epoch;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (moment(now - LIFETIME), moment(now + lifetime));
+    (params.not_before, params.not_after) = (to_time(now - LIFETIME), to_time(now + lifetime));
     params
 }
 
@@ -78,14 +78,14 @@ impl Api<'_> {
     /// Connects and sends a request, such as `GET /events`.
     async fn send(
         &self,
-        own: &Pair,
+        client: &Pair,
         request: &str,
         body: &str,
     ) -> io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.root.der().clone()).unwrap();
-        let chain: Vec<CertificateDer<'static>> = vec![own.certificate.der().clone()];
-        let key = PrivatePkcs8KeyDer::from(own.key.serialize_der());
+        let chain: Vec<CertificateDer<'static>> = vec![client.certificate.der().clone()];
+        let key = PrivatePkcs8KeyDer::from(client.key.serialize_der());
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
             .unwrap()
@@ -106,47 +106,47 @@ impl Api<'_> {
 
     /// Returns everything received until the connection closes, or an empty string if the client is
     /// rejected.
-    fn ask(&self, own: &Pair, request: &str, body: &str) -> String {
-        let asking = async {
+    fn ask(&self, client: &Pair, request: &str, body: &str) -> String {
+        let exchange = async {
             let mut response = Vec::new();
-            self.send(own, request, body).await?.read_to_end(&mut response).await?;
+            self.send(client, request, body).await?.read_to_end(&mut response).await?;
             Ok::<_, io::Error>(String::from_utf8_lossy(&response).into_owned())
         };
-        self.runtime.block_on(asking).unwrap_or_default()
+        self.runtime.block_on(exchange).unwrap_or_default()
     }
 
-    fn accepts(&self, own: &Pair) -> bool {
-        self.ask(own, "GET /_ping", "").contains("200 OK")
+    fn accepts(&self, client: &Pair) -> bool {
+        self.ask(client, "GET /_ping", "").contains("200 OK")
     }
 
     /// Opens an event stream and waits for its status line. Returns `None` if the client is
     /// rejected.
-    fn follow(&self, own: &Pair) -> Option<TlsStream<TcpStream>> {
-        let following = async {
-            let mut stream = self.send(own, "GET /events", "").await?;
+    fn follow(&self, client: &Pair) -> Option<TlsStream<TcpStream>> {
+        let subscribe = async {
+            let mut stream = self.send(client, "GET /events", "").await?;
             let mut response = [0; 12];
             stream.read_exact(&mut response).await?;
             Ok::<_, io::Error>((stream, response))
         };
-        let (stream, response) = self.runtime.block_on(following).ok()?;
+        let (stream, response) = self.runtime.block_on(subscribe).ok()?;
         (response == *b"HTTP/1.1 200").then_some(stream)
     }
 
     /// Waits until the server closes the connection.
     fn wait_for_close(&self, mut stream: TlsStream<TcpStream>) {
         let mut response = Vec::new();
-        let ended = async {
+        let read_to_end = async {
             timeout(coffer_tests::wait::WAIT_TIMEOUT, stream.read_to_end(&mut response)).await
         };
         // EOF and an error both count as closed.
-        assert!(self.runtime.block_on(ended).is_ok(), "the connection stayed open");
+        assert!(self.runtime.block_on(read_to_end).is_ok(), "the connection stayed open");
     }
 }
 
 /// Issues a server certificate, and configures the node to serve the API with it.
-fn serving(node: Node, ca: &Ca, own: impl FnOnce(&mut CertificateParams, IpAddr)) -> (Node, Pair) {
+fn serving(node: Node, ca: &Ca, customize: impl FnOnce(&mut CertificateParams, IpAddr)) -> (Node, Pair) {
     let ip: IpAddr = node.address().unwrap().rsplit_once(':').unwrap().0.parse().unwrap();
-    let pair = ca.issue("manager", |params| own(params, ip));
+    let pair = ca.issue("manager", |params| customize(params, ip));
     let file = |name: &str, text: String| {
         let path = node.scratch().path(name);
         fs::write(&path, text).unwrap();
@@ -174,12 +174,12 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     let [first, second] = cluster::nodes();
     let ca = Ca::new();
     let runtime = Runtime::new().unwrap();
-    let own_ip = |params: &mut CertificateParams, ip| {
+    let add_ip_san = |params: &mut CertificateParams, ip| {
         params.subject_alt_names = vec![SanType::IpAddress(ip)];
     };
     // Like many real certificates, these have no extended key usage.
-    let (first, first_pair) = serving(first, &ca, own_ip);
-    let (second, second_pair) = serving(second, &ca, own_ip);
+    let (first, first_pair) = serving(first, &ca, add_ip_san);
+    let (second, second_pair) = serving(second, &ca, add_ip_san);
     let nodes = [first, second];
     let _daemons = cluster::form(&nodes);
     let [leader, follower] = &nodes;
@@ -205,8 +205,8 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     leader.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
 
     // A change that is forwarded to the leader keeps its caller's name.
-    let created = create();
-    assert!(created.contains("201 Created"), "{created}");
+    let response = create();
+    assert!(response.contains("201 Created"), "{response}");
     let format = "{{.Call}} {{.Client}} {{.ClientSerial}}";
     for node in [leader, follower] {
         let calls = node.coffer(&["audit", "tail", "--format", format]).assert_ok();
@@ -215,23 +215,23 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
 
     // Use a certificate that expires while connected. A slow machine needs a longer lifetime to
     // connect at all.
-    let short = [2, 8, 32, 64].into_iter().find_map(|secs| {
+    let short_lived = [2, 8, 32, 64].into_iter().find_map(|secs| {
         let mut params = params("short", Duration::from_secs(secs));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &ca.issuer).unwrap();
         api.follow(&Pair { certificate, key })
     });
-    api.wait_for_close(short.expect("the short-lived certificate is accepted"));
+    api.wait_for_close(short_lived.expect("the short-lived certificate is accepted"));
 
-    let following = api.follow(&laptop).expect("the client is accepted");
+    let stream = api.follow(&laptop).expect("the client is accepted");
     replace_ca(follower, &Ca::new());
-    api.wait_for_close(following);
+    api.wait_for_close(stream);
     assert!(!api.accepts(&laptop));
     replace_ca(follower, &ca);
     wait_until("the client is accepted again", || api.accepts(&laptop));
-    let following = api.follow(&laptop).expect("the client is accepted");
+    let stream = api.follow(&laptop).expect("the client is accepted");
     fs::remove_file(follower.scratch().path("ca.pem")).unwrap();
-    api.wait_for_close(following);
+    api.wait_for_close(stream);
     assert!(!api.accepts(&laptop));
 }

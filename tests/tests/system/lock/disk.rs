@@ -17,22 +17,22 @@ use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock
 
 /// Reads all files under a directory.
 fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
-    let mut found = Vec::new();
+    let mut contents = Vec::new();
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found.extend(files(&path));
+            contents.extend(files(&path));
         } else {
-            found.push((path.display().to_string(), fs::read(&path).unwrap()));
+            contents.push((path.display().to_string(), fs::read(&path).unwrap()));
         }
     }
-    found
+    contents
 }
 
 #[track_caller]
-fn assert_nowhere(node: &Node, what: &str, needle: &[u8]) {
+fn assert_nowhere(node: &Node, description: &str, needle: &[u8]) {
     for (name, bytes) in files(&node.state_dir()) {
-        assert!(!bytes.windows(needle.len()).any(|part| part == needle), "{what} is in {name}");
+        assert!(!bytes.windows(needle.len()).any(|window| window == needle), "{description} is in {name}");
     }
 }
 
@@ -62,21 +62,21 @@ fn locked_disk_holds_no_plaintext_key() {
     assert_nowhere(&node, "the unlock key", parsed(&key).expose());
     assert_nowhere(&node, "the unlock key's text", key.as_bytes());
     assert_nowhere(&node, "a data key", before.keyring.newest().bytes);
-    let cluster = node.state_dir().join("cluster");
-    let read = |name| fs::read(cluster.join(name)).unwrap();
+    let cluster_dir = node.state_dir().join("cluster");
+    let read = |name| fs::read(cluster_dir.join(name)).unwrap();
     assert_ne!(read("identity"), identity, "the node's key is new");
-    let own = Membership::parse(disk_key.expose(), &read("node"))
+    let membership = Membership::parse(disk_key.expose(), &read("node"))
         .expect("the node file is sealed under the new key");
-    let ring = Keyring::parse(disk_key.expose(), &own.context(), &read("keyring"));
-    assert!(ring.is_ok(), "the keyring should be sealed under the new key");
+    let keyring = Keyring::parse(disk_key.expose(), &membership.context(), &read("keyring"));
+    assert!(keyring.is_ok(), "the keyring should be sealed under the new key");
     // The whole log is re-encrypted, and nothing remains under the old key.
-    let folder = RealFolder::open(&cluster.join("log")).unwrap();
+    let log_dir = RealFolder::open(&cluster_dir.join("log")).unwrap();
     let log_key =
-        |bytes| LogKey { context: own.context(), disk_key: Arc::new(disk_key_from(bytes)) };
-    verify(&folder, &log_key(disk_key.expose()), &|| true).expect("the log opens with the new key");
-    assert!(verify(&folder, &log_key(before.disk_key.expose()), &|| true).is_err());
-    let spares = fs::read_dir(cluster.join("log")).unwrap().map(|entry| entry.unwrap());
-    let spares = spares.filter(|one| one.file_name().to_string_lossy().starts_with("spare"));
+        |bytes| LogKey { context: membership.context(), disk_key: Arc::new(disk_key_from(bytes)) };
+    verify(&log_dir, &log_key(disk_key.expose()), &|| true).expect("the log opens with the new key");
+    assert!(verify(&log_dir, &log_key(before.disk_key.expose()), &|| true).is_err());
+    let spares = fs::read_dir(cluster_dir.join("log")).unwrap().map(|entry| entry.unwrap());
+    let spares = spares.filter(|entry| entry.file_name().to_string_lossy().starts_with("spare"));
     for spare in spares {
         assert!(fs::read(spare.path()).unwrap().iter().all(|byte| *byte == 0), "{spare:?}");
     }
@@ -95,48 +95,48 @@ fn crash_while_locking_the_disk_loses_nothing() {
     let node = Node::for_test();
     let mut daemon = node.start_cluster();
     node.secret("s", b"value");
-    let mut was_locked = 0;
+    let mut locked_count = 0;
     let mut key = None;
     let delays = [0, 5, 10, 15, 20, 25, 30, 40, 50, 60, 80, 100, 130, 160, 200];
     // Keep doubling the delay until a kill lands after the lock, even on a slow machine.
-    let later = std::iter::successors(Some(400), |delay| Some(delay * 2)).take(7);
-    for delay in delays.into_iter().chain(later) {
-        if delay > 200 && was_locked > 0 {
+    let longer_delays = std::iter::successors(Some(400), |delay| Some(delay * 2)).take(7);
+    for delay in delays.into_iter().chain(longer_delays) {
+        if delay > 200 && locked_count > 0 {
             break;
         }
         let mut command = node.coffer_command(&["cluster", "update", "--autolock=true"]);
-        let shown = thread::scope(|scope| {
+        let output = thread::scope(|scope| {
             let run = scope.spawn(|| coffer_tests::Run::of(&mut command, b""));
             // This sleep chooses the time of the kill. It does not wait for a condition.
             thread::sleep(Duration::from_millis(delay));
             daemon.kill();
             run.join().unwrap().stdout
         });
-        if shown.contains("SWMKEY-1-") {
-            key = Some(key_in(&shown));
+        if output.contains("SWMKEY-1-") {
+            key = Some(key_in(&output));
         }
         daemon = node.start();
         if is_locked(&node) {
-            was_locked += 1;
+            locked_count += 1;
             unlock(&node, key.as_ref().expect("the key was shown before the disk was locked"));
         }
         assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "s\n");
-        if let Some(shown) = &key {
+        if let Some(printed_key) = &key {
             // This also activates the key if the crash came between printing and activating it.
-            assert_eq!(node.coffer(&["cluster", "unlock-key", "-q"]).stdout.trim(), shown);
+            assert_eq!(node.coffer(&["cluster", "unlock-key", "-q"]).stdout.trim(), printed_key);
             wait_until("the interrupted locking finishes", || lock_version(&node).is_some());
-            let off = node.coffer(&["cluster", "update", "--autolock=false"]);
-            assert_eq!(off.assert_ok(), "Cluster updated.\n");
+            let disable = node.coffer(&["cluster", "update", "--autolock=false"]);
+            assert_eq!(disable.assert_ok(), "Cluster updated.\n");
             assert_eq!(lock_version(&node), None);
             key = None;
         } else {
             // The key may be pending without having been printed.
-            let now = node.coffer(&["cluster", "unlock-key", "-q"]);
-            if now.code == Some(0) {
-                key = Some(key_in(&now.stdout));
+            let run = node.coffer(&["cluster", "unlock-key", "-q"]);
+            if run.code == Some(0) {
+                key = Some(key_in(&run.stdout));
             }
         }
     }
-    assert!(was_locked > 0, "at least one crash should come after the lock");
+    assert!(locked_count > 0, "at least one crash should come after the lock");
     daemon.stop();
 }

@@ -37,8 +37,8 @@ fn restarted_manager_serves_nothing_until_unlocked() {
         &["events", "--since", "0"],
     ] {
         let run = node.coffer(command);
-        let text = format!("Error response from daemon: {LOCKED}\n");
-        assert_eq!((run.code, run.stderr), (Some(1), text), "{command:?}");
+        let expected = format!("Error response from daemon: {LOCKED}\n");
+        assert_eq!((run.code, run.stderr), (Some(1), expected), "{command:?}");
         let is_silent = !run.stdout.contains("kept") && !run.stdout.contains("updated");
         assert!(is_silent, "{command:?}: {}", run.stdout);
     }
@@ -51,18 +51,18 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     );
     try_unlock(&node, "nonsense").refused_by_daemon("invalid key string");
     try_unlock(&node, "").refused_by_daemon("invalid key string");
-    let wrong = "swarm could not be unlocked: invalid key provided";
-    try_unlock(&node, OTHER).refused_by_daemon(wrong);
+    let wrong_key_error = "swarm could not be unlocked: invalid key provided";
+    try_unlock(&node, OTHER).refused_by_daemon(wrong_key_error);
     assert!(is_locked(&node));
     let operator = Operator::of(&node);
-    let tries = || operator.coffer_reading(&["cluster", "unlock"], OTHER.as_bytes()).stderr;
+    let try_wrong_key = || operator.coffer_reading(&["cluster", "unlock"], OTHER.as_bytes()).stderr;
     wait_until("concurrent attempts by a non-root user are throttled", || {
-        let all = thread::scope(|scope| {
-            let trying = [(); 3].map(|()| scope.spawn(tries));
-            trying.map(|one| one.join().expect("the thread does not panic")).concat()
+        let errors = thread::scope(|scope| {
+            let threads = [(); 3].map(|()| scope.spawn(try_wrong_key));
+            threads.map(|handle| handle.join().expect("the thread does not panic")).concat()
         });
-        assert!(all.contains(wrong), "{all}");
-        all.contains("was tried a moment ago")
+        assert!(errors.contains(wrong_key_error), "{errors}");
+        errors.contains("was tried a moment ago")
     });
     // Root is never throttled.
     assert_eq!(node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok(), "");
@@ -70,9 +70,9 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     assert_eq!(names, "kept-after\nkept-before\n");
     try_unlock(&node, &key).refused("Error: swarm is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
-    let tried = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
+    let attempts = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
     // Expect three wrong keys, the correct key, and at least one attempt by another user.
-    assert!(tried.count() >= 5, "attempts made while locked should be audited too: {audit}");
+    assert!(attempts.count() >= 5, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
     daemon.stop();
 }
@@ -87,9 +87,9 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
     daemon.stop();
     let daemon = node.start();
     let operator = Operator::of(&node);
-    let give = |key: &str| operator.coffer_reading(&["cluster", "unlock"], key.as_bytes());
-    give(OTHER).refused_by_daemon("swarm could not be unlocked: invalid key provided");
-    assert_eq!(give(&key).assert_ok(), "");
+    let submit_key = |key: &str| operator.coffer_reading(&["cluster", "unlock"], key.as_bytes());
+    submit_key(OTHER).refused_by_daemon("swarm could not be unlocked: invalid key provided");
+    assert_eq!(submit_key(&key).assert_ok(), "");
     assert!(!is_locked(&node));
     daemon.stop();
 }
@@ -104,9 +104,9 @@ fn a_locked_manager_can_leave_by_force() {
     daemon.kill();
     let daemon = node.start();
     assert!(is_locked(&node));
-    let left = node.coffer(&["cluster", "leave", "--force"]);
-    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
-    assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
+    let leave = node.coffer(&["cluster", "leave", "--force"]);
+    assert_eq!((leave.code, leave.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
+    assert!(leave.stderr.starts_with("No other manager was notified."), "{leave:?}");
     assert!(!node.state_dir().join("cluster").exists());
     node.coffer(&["cluster", "unlock"]).refused("Error: This node is not part of a swarm");
     node.coffer(&["cluster", "init"]).assert_ok();
@@ -142,8 +142,8 @@ fn rotated_unlock_key_replaces_the_old_one() {
     assert_ne!(old, new);
     daemon.kill();
     let daemon = node.start();
-    let wrong = "swarm could not be unlocked: invalid key provided";
-    try_unlock(&node, &old).refused_by_daemon(wrong);
+    let wrong_key_error = "swarm could not be unlocked: invalid key provided";
+    try_unlock(&node, &old).refused_by_daemon(wrong_key_error);
     unlock(&node, &new);
     assert_eq!(
         node.coffer(&["cluster", "update", "--autolock=false"]).assert_ok(),
@@ -164,29 +164,29 @@ fn rejected_swarm_update_changes_nothing() {
     let key = lock(&node);
     let unlock_key = || node.coffer(&["cluster", "unlock-key", "-q"]).word();
     // Regression: this rejected update used to turn autolock off.
-    let update = docker_update(&node, "&rotateManagerUnlockKey=true");
-    let off = r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#;
-    let refused = docker(&node, &update, off);
+    let update_request = docker_update(&node, "&rotateManagerUnlockKey=true");
+    let disable_autolock = r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#;
+    let refused = docker(&node, &update_request, disable_autolock);
     assert!(
         refused.contains(" 400 ") && refused.contains("autolock is not turned on"),
         "{refused}"
     );
     assert_eq!(unlock_key(), key);
     // Regression: these rejected updates used to change the external CA.
-    let external = "protocol=cfssl,url=https://192.0.2.1/sign";
-    for other in
+    let external_ca = "protocol=cfssl,url=https://192.0.2.1/sign";
+    for extra_flags in
         [&["--backup-every", "6h", "--backup-dir", "not/absolute"][..], &["--backup-keep", "1"]]
     {
         let args =
-            [&["swarm", "update", "--external-ca", external, "--autolock=false"], other].concat();
+            [&["swarm", "update", "--external-ca", external_ca, "--autolock=false"], extra_flags].concat();
         let run = node.coffer(&args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{run:?}");
         assert!(!docker(&node, "GET /swarm", "").contains("192.0.2.1"));
         assert_eq!(unlock_key(), key);
     }
     // Some clients send only the fields that they want to change.
-    let rotated = docker(&node, &update, "{}");
-    assert!(rotated.contains(" 200 "), "{rotated}");
+    let response = docker(&node, &update_request, "{}");
+    assert!(response.contains(" 200 "), "{response}");
     assert!(!docker(&node, "GET /swarm/unlockkey", "").contains(&key));
     wait_until("the new key is active", || {
         node.coffer(&["cluster", "unlock-key", "-q"]).stdout.trim() != key

@@ -29,19 +29,19 @@ fn settled_version(node: &Node) -> Option<u32> {
 fn disks_stay_unlocked_until_the_key_is_printed() {
     let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
-    let [one, two] = &nodes;
-    let stderr = run_unread(one, &["swarm", "update", "--autolock=true"]);
-    assert_eq!([one, two].map(settled_version), [None; 2]);
+    let [first, second] = &nodes;
+    let stderr = run_unread(first, &["swarm", "update", "--autolock=true"]);
+    assert_eq!([first, second].map(settled_version), [None; 2]);
     assert!(stderr.contains("cannot print the new unlock key"), "{stderr}");
-    assert!(is_pending(one) && is_pending(two));
+    assert!(is_pending(first) && is_pending(second));
     // The pending unlock key must survive a rotation of the data key that encrypts it.
-    assert_eq!(one.coffer(&["cluster", "rotate-keys"]).code, Some(0));
-    cluster::wait_for_newer_key(&[one, two], 1);
-    let shown = two.coffer(&["cluster", "unlock-key"]);
-    assert!(shown.code == Some(0) && shown.stderr.contains("It is now active"), "{shown:?}");
-    assert_eq!([one, two].map(lock_version), [Some(1); 2]);
-    assert!(!is_pending(one) && !is_pending(two));
-    assert_eq!(one.coffer(&["cluster", "unlock-key", "-q"]).word(), key_in(&shown.stdout));
+    assert_eq!(first.coffer(&["cluster", "rotate-keys"]).code, Some(0));
+    cluster::wait_for_newer_key(&[first, second], 1);
+    let run = second.coffer(&["cluster", "unlock-key"]);
+    assert!(run.code == Some(0) && run.stderr.contains("It is now active"), "{run:?}");
+    assert_eq!([first, second].map(lock_version), [Some(1); 2]);
+    assert!(!is_pending(first) && !is_pending(second));
+    assert_eq!(first.coffer(&["cluster", "unlock-key", "-q"]).word(), key_in(&run.stdout));
 }
 
 #[test]
@@ -49,11 +49,11 @@ fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let key = lock(&node);
-    let rotate = docker_update(&node, "&rotateManagerUnlockKey=true");
+    let rotate_request = docker_update(&node, "&rotateManagerUnlockKey=true");
     let version = docker_update(&node, "");
     // The client gives up while the daemon is stalled.
     daemon.signal(Signal::STOP);
-    drop(docker_send(&node, &rotate, ON));
+    drop(docker_send(&node, &rotate_request, ON));
     daemon.signal(Signal::CONT);
     wait_until("the rotation commits", || docker_update(&node, "") != version);
     assert_eq!(settled_version(&node), Some(1));
@@ -64,12 +64,12 @@ fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
     let quiet = node.coffer(&["cluster", "unlock-key", "-q"]);
     assert!(quiet.stdout.trim() == key && quiet.stderr.contains("is pending"), "{quiet:?}");
     assert_eq!(settled_version(&node), Some(1));
-    let shown = node.coffer(&["cluster", "unlock-key"]).stdout;
-    assert!(shown.contains(&format!("still need the previous key: {key}")), "{shown}");
-    assert_ne!(key_in(&shown), key);
+    let output = node.coffer(&["cluster", "unlock-key"]).stdout;
+    assert!(output.contains(&format!("still need the previous key: {key}")), "{output}");
+    assert_ne!(key_in(&output), key);
     daemon.kill();
     let _daemon = node.start();
-    unlock(&node, &key_in(&shown));
+    unlock(&node, &key_in(&output));
 }
 
 #[test]
@@ -80,10 +80,10 @@ fn unlock_key_activates_once_a_docker_client_receives_it() {
     assert!(docker(&node, "GET /swarm", "").contains(r#""AutoLockManagers":true"#));
     // Neither of these clients receives the key.
     assert!(docker(&node, "HEAD /swarm/unlockkey", "").contains(" 200 "));
-    let mut deaf = UnixStream::connect(node.socket()).unwrap();
-    deaf.shutdown(Shutdown::Read).unwrap();
-    deaf.write_all(b"GET /swarm/unlockkey HTTP/1.1\r\nHost: docker\r\n\r\n").unwrap();
-    wait_until("the daemon closes the connection", || deaf.write(&[]).is_err());
+    let mut write_only = UnixStream::connect(node.socket()).unwrap();
+    write_only.shutdown(Shutdown::Read).unwrap();
+    write_only.write_all(b"GET /swarm/unlockkey HTTP/1.1\r\nHost: docker\r\n\r\n").unwrap();
+    wait_until("the daemon closes the connection", || write_only.write(&[]).is_err());
     // Make a write. If the key had been activated, that would be committed before this write
     // returns.
     node.secret("s", b"value");

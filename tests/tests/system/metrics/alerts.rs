@@ -51,24 +51,24 @@ impl Pages {
     /// Returns the names of the alerts that are firing.
     #[track_caller]
     pub(crate) fn firing(&self) -> Vec<String> {
-        let fires = |alert: &Alert| match self.value(&alert.expression) {
+        let is_firing = |alert: &Alert| match self.value(&alert.expression) {
             Value::Samples(samples) => !samples.is_empty(),
             Value::Number(number) => panic!("{}: {number} is not a condition", alert.name),
         };
-        all().into_iter().filter(fires).map(|alert| alert.name).collect()
+        all().into_iter().filter(is_firing).map(|alert| alert.name).collect()
     }
 
     #[track_caller]
     fn value(&self, expression: &str) -> Value {
-        let mut reader = Evaluator { pages: self, words: words(expression) };
-        let value = reader.both();
-        assert!(reader.words.is_empty(), "{expression}: unparsed tokens: {:?}", reader.words);
+        let mut evaluator = Evaluator { pages: self, words: words(expression) };
+        let value = evaluator.both();
+        assert!(evaluator.words.is_empty(), "{expression}: unparsed tokens: {:?}", evaluator.words);
         value
     }
 
     /// Returns a metric's samples in one scrape.
-    fn samples(&self, at: usize, name: &str, matchers: &Labels) -> BTreeMap<Labels, f64> {
-        let (_, page) = &self.0[at];
+    fn samples(&self, index: usize, name: &str, matchers: &Labels) -> BTreeMap<Labels, f64> {
+        let (_, page) = &self.0[index];
         if name == "up" {
             let up = if page.is_some() { 1.0 } else { 0.0 };
             return BTreeMap::from([(matchers.clone(), up)]);
@@ -81,8 +81,8 @@ impl Pages {
                 labels => labels.strip_prefix('{')?.strip_suffix('}')?,
             };
             let labels = labels(inner);
-            let is_wanted = matchers.iter().all(|(key, value)| labels.get(key) == Some(value));
-            is_wanted.then(|| (labels, value.parse().expect("a number")))
+            let is_match = matchers.iter().all(|(key, value)| labels.get(key) == Some(value));
+            is_match.then(|| (labels, value.parse().expect("a number")))
         });
         samples.collect()
     }
@@ -107,9 +107,9 @@ fn words(text: &str) -> Vec<String> {
         let length = match first {
             '{' | '[' => rest.find(['}', ']']).expect("the bracket is closed") + 1,
             '=' => 2,
-            one if one.is_ascii_alphanumeric() => {
-                let is_over = |c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.';
-                rest.find(is_over).unwrap_or(rest.len())
+            c if c.is_ascii_alphanumeric() => {
+                let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.';
+                rest.find(is_delimiter).unwrap_or(rest.len())
             }
             _ => 1,
         };
@@ -147,11 +147,11 @@ impl Evaluator<'_> {
 
     fn comparison(&mut self) -> Value {
         let left = self.sum();
-        for (word, holds) in COMPARISONS {
+        for (word, compare) in COMPARISONS {
             if self.consume(word) {
                 let right = self.sum();
                 // Samples that satisfy the comparison keep their value.
-                return paired(left, right, |a, b| holds(a, b).then_some(a));
+                return paired(left, right, |a, b| compare(a, b).then_some(a));
             }
         }
         left
@@ -203,19 +203,19 @@ impl Evaluator<'_> {
                 self.one()
             }
             "abs" => match self.one() {
-                Value::Samples(all) => {
-                    Value::Samples(all.into_iter().map(|(of, value)| (of, value.abs())).collect())
+                Value::Samples(samples) => {
+                    Value::Samples(samples.into_iter().map(|(labels, value)| (labels, value.abs())).collect())
                 }
                 Value::Number(number) => Value::Number(number.abs()),
             },
             "changes" | "increase" | "rate" => self.over_time(&word),
             "histogram_quantile" => {
                 assert!(self.consume("("));
-                let Value::Number(part) = self.sum() else { panic!("expected a quantile") };
+                let Value::Number(fraction) = self.sum() else { panic!("expected a quantile") };
                 assert!(self.consume(","));
                 let Value::Samples(buckets) = self.sum() else { panic!("buckets") };
                 assert!(self.consume(")"));
-                quantile(part, &buckets)
+                quantile(fraction, &buckets)
             }
             name => {
                 let matchers = self.matchers();
@@ -241,72 +241,72 @@ impl Evaluator<'_> {
         let matchers = self.matchers();
         assert!(self.words.pop().is_some_and(|range| range.starts_with('[')));
         assert!(self.consume(")"));
-        let all: Vec<_> =
-            (0..self.pages.0.len()).map(|at| self.pages.samples(at, &name, &matchers)).collect();
-        let newest = all.last().expect("there is a page");
-        let took = (self.pages.now() - self.pages.0[0].0).max(1.0);
-        let of = |labels: &Labels| {
-            let values: Vec<f64> = all.iter().filter_map(|one| one.get(labels).copied()).collect();
-            let steps = values.windows(2).map(|two| two[1] - two[0]);
+        let scrapes: Vec<_> =
+            (0..self.pages.0.len()).map(|i| self.pages.samples(i, &name, &matchers)).collect();
+        let newest = scrapes.last().expect("there is a page");
+        let elapsed_secs = (self.pages.now() - self.pages.0[0].0).max(1.0);
+        let evaluate = |labels: &Labels| {
+            let values: Vec<f64> = scrapes.iter().filter_map(|scrape| scrape.get(labels).copied()).collect();
+            let steps = values.windows(2).map(|pair| pair[1] - pair[0]);
             match function {
                 "changes" => f64::from(
                     u16::try_from(steps.filter(|step| *step != 0.0).count())
                         .expect("the count fits in u16"),
                 ),
                 "increase" => steps.sum::<f64>(),
-                _ => steps.sum::<f64>() / took,
+                _ => steps.sum::<f64>() / elapsed_secs,
             }
         };
-        Value::Samples(newest.keys().map(|labels| (labels.clone(), of(labels))).collect())
+        Value::Samples(newest.keys().map(|labels| (labels.clone(), evaluate(labels))).collect())
     }
 }
 
 /// Applies a binary operator to two scalars, to a scalar and each sample, or to samples with
 /// matching labels.
-fn paired(left: Value, right: Value, with: impl Fn(f64, f64) -> Option<f64>) -> Value {
+fn paired(left: Value, right: Value, op: impl Fn(f64, f64) -> Option<f64>) -> Value {
     let samples = match (left, right) {
         (Value::Number(a), Value::Number(b)) => {
-            return Value::Number(with(a, b).expect("numbers are not compared here"));
+            return Value::Number(op(a, b).expect("numbers are not compared here"));
         }
         (Value::Samples(a), Value::Number(b)) => {
-            a.into_iter().filter_map(|(of, a)| Some((of, with(a, b)?))).collect()
+            a.into_iter().filter_map(|(labels, a)| Some((labels, op(a, b)?))).collect()
         }
         (Value::Number(a), Value::Samples(b)) => {
-            b.into_iter().filter_map(|(of, b)| Some((of, with(a, b)?))).collect()
+            b.into_iter().filter_map(|(labels, b)| Some((labels, op(a, b)?))).collect()
         }
         (Value::Samples(a), Value::Samples(b)) => {
-            let both = a.into_iter().filter_map(|(of, a)| Some((with(a, *b.get(&of)?)?, of)));
-            both.map(|(value, of)| (of, value)).collect()
+            let matched = a.into_iter().filter_map(|(labels, a)| Some((op(a, *b.get(&labels)?)?, labels)));
+            matched.map(|(value, labels)| (labels, value)).collect()
         }
     };
     Value::Samples(samples)
 }
 
 /// Returns the upper bound of the bucket that contains the given quantile.
-fn quantile(part: f64, buckets: &BTreeMap<Labels, f64>) -> Value {
+fn quantile(fraction: f64, buckets: &BTreeMap<Labels, f64>) -> Value {
     let bound = |labels: &Labels| match labels["le"].as_str() {
         "+Inf" => f64::INFINITY,
         number => number.parse().expect("a number"),
     };
-    let mut buckets: Vec<_> = buckets.iter().map(|(of, count)| (bound(of), *count)).collect();
-    buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let all = buckets.last().map_or(0.0, |last| last.1);
-    let found = buckets.iter().find(|(_, count)| all > 0.0 && *count >= part * all);
-    Value::Samples(found.map(|(bound, _)| (Labels::new(), *bound)).into_iter().collect())
+    let mut buckets: Vec<_> = buckets.iter().map(|(labels, count)| (bound(labels), *count)).collect();
+    buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let total = buckets.last().map_or(0.0, |last| last.1);
+    let bucket = buckets.iter().find(|(_, count)| total > 0.0 && *count >= fraction * total);
+    Value::Samples(bucket.map(|(bound, _)| (Labels::new(), *bound)).into_iter().collect())
 }
 
-fn pages(all: &[&str]) -> Pages {
+fn pages(bodies: &[&str]) -> Pages {
     let mut pages = Pages::default();
-    for (at, page) in (0_u8..).zip(all) {
-        pages.add(f64::from(at) * 10.0, Some((*page).to_owned()));
+    for (i, page) in (0_u8..).zip(bodies) {
+        pages.add(f64::from(i) * 10.0, Some((*page).to_owned()));
     }
     pages
 }
 
 #[test]
 fn evaluator_supports_all_syntax_used_by_alerts() {
-    let two = pages(&["a 1\nb{x=\"1\"} 5\n", "a 3\nb{x=\"1\"} -7\nb{x=\"2\"} 2\nc 4\n"]);
-    for (expression, fires) in [
+    let scrapes = pages(&["a 1\nb{x=\"1\"} 5\n", "a 3\nb{x=\"1\"} -7\nb{x=\"2\"} 2\nc 4\n"]);
+    for (expression, should_fire) in [
         ("a == 3", true),
         ("a == 1", false),
         ("a > 0.5 * c", true),
@@ -324,16 +324,16 @@ fn evaluator_supports_all_syntax_used_by_alerts() {
         ("up{job=\"coffer\"} == 0", false),
         ("missing == 0", false),
     ] {
-        let Value::Samples(found) = two.value(expression) else { panic!("{expression}") };
-        assert_eq!(!found.is_empty(), fires, "{expression}: {found:?}");
+        let Value::Samples(samples) = scrapes.value(expression) else { panic!("{expression}") };
+        assert_eq!(!samples.is_empty(), should_fire, "{expression}: {samples:?}");
     }
-    let slow = pages(&[
+    let histogram = pages(&[
         "h{le=\"0.1\"} 0\nh{le=\"1\"} 0\nh{le=\"+Inf\"} 0\n",
         "h{le=\"0.1\"} 50\nh{le=\"1\"} 100\nh{le=\"+Inf\"} 100\n",
     ]);
-    for (bound, fires) in [("0.1", true), ("1", false)] {
+    for (bound, should_fire) in [("0.1", true), ("1", false)] {
         let expression = format!("histogram_quantile(0.99, sum by (le) (rate(h[10m]))) > {bound}");
-        let Value::Samples(found) = slow.value(&expression) else { panic!("{expression}") };
-        assert_eq!(!found.is_empty(), fires, "{expression}");
+        let Value::Samples(samples) = histogram.value(&expression) else { panic!("{expression}") };
+        assert_eq!(!samples.is_empty(), should_fire, "{expression}");
     }
 }

@@ -16,12 +16,12 @@ fn read(name: &str) -> String {
 /// Returns the metric names in a text. A histogram's series are reduced to the family name.
 fn names_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let named = words.filter(|word| word.starts_with("coffer_") || word.starts_with("process_"));
+    let names = words.filter(|word| word.starts_with("coffer_") || word.starts_with("process_"));
     let family = |word: &str| {
-        let ends = ["_bucket", "_sum", "_count"];
-        ends.iter().find_map(|end| word.strip_suffix(end)).unwrap_or(word).to_owned()
+        let suffixes = ["_bucket", "_sum", "_count"];
+        suffixes.iter().find_map(|suffix| word.strip_suffix(suffix)).unwrap_or(word).to_owned()
     };
-    named.map(family).collect()
+    names.map(family).collect()
 }
 
 /// Returns the names of the metric families that a daemon serves.
@@ -31,15 +31,15 @@ fn served(page: &str) -> BTreeSet<String> {
 }
 
 /// Collects every Prometheus query in a JSON document.
-fn queries(value: &Value, found: &mut Vec<String>) {
+fn queries(value: &Value, collected: &mut Vec<String>) {
     match value {
-        Value::Array(all) => all.iter().for_each(|one| queries(one, found)),
+        Value::Array(children) => children.iter().for_each(|child| queries(child, collected)),
         Value::Object(fields) => {
             let query = |key: &&str| fields.get(*key).and_then(Value::as_str);
-            found.extend(
+            collected.extend(
                 ["expr", "query", "definition"].iter().filter_map(query).map(str::to_owned),
             );
-            fields.values().for_each(|one| queries(one, found));
+            fields.values().for_each(|child| queries(child, collected));
         }
         _ => {}
     }
@@ -57,27 +57,27 @@ fn documented_metrics_match_served_metrics() {
         assert!(served.contains(&name), "{name} has no family");
     }
     let dashboard: Value = serde_json::from_str(&read("grafana-dashboard.json")).unwrap();
-    let mut asked = Vec::new();
-    queries(&dashboard, &mut asked);
-    assert!(asked.len() > 10, "{asked:?}");
-    for (document, text, all) in [
+    let mut panel_queries = Vec::new();
+    queries(&dashboard, &mut panel_queries);
+    assert!(panel_queries.len() > 10, "{panel_queries:?}");
+    for (document, text, must_list_all) in [
         ("monitoring.md", read("how-to/monitoring.md"), true),
         ("alerts.yml", read("alerts.yml"), false),
-        ("grafana-dashboard.json", asked.join("\n"), false),
+        ("grafana-dashboard.json", panel_queries.join("\n"), false),
     ] {
-        let named = names_in(&text);
-        let unknown: Vec<_> = named.difference(&served).collect();
+        let mentioned = names_in(&text);
+        let unknown: Vec<_> = mentioned.difference(&served).collect();
         assert!(unknown.is_empty(), "{document} names metrics that are not served: {unknown:?}");
-        let missing: Vec<_> = served.difference(&named).collect();
-        assert!(!all || missing.is_empty(), "{document} does not name {missing:?}");
-        assert!(named.len() > 10, "{document}: {named:?}");
+        let missing: Vec<_> = served.difference(&mentioned).collect();
+        assert!(!must_list_all || missing.is_empty(), "{document} does not name {missing:?}");
+        assert!(mentioned.len() > 10, "{document}: {mentioned:?}");
     }
     // Each alert must have an expression, a severity, a summary and a description.
     let alerts = read("alerts.yml");
-    let of = |key: &str| alerts.lines().filter(|line| line.contains(key)).count();
-    assert!(of("- alert:") > 10);
+    let count_lines = |key: &str| alerts.lines().filter(|line| line.contains(key)).count();
+    assert!(count_lines("- alert:") > 10);
     for key in ["expr:", "severity:", "summary:", "description:"] {
-        assert_eq!(of(key), of("- alert:"), "{key}");
+        assert_eq!(count_lines(key), count_lines("- alert:"), "{key}");
     }
     daemon.stop();
 }

@@ -24,13 +24,13 @@ fn non_loopback_metrics_address_is_rejected() {
 #[test]
 fn metrics_address_in_use_is_reported() {
     let node = Node::for_test();
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = taken.local_addr().unwrap().to_string();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
     let mut command = node.cofferd();
     command.args(["--metrics-addr", &addr]);
-    let ended = Daemon::try_start(&node, command).map(drop).unwrap_err();
-    assert_eq!(ended.status.code(), Some(1), "{ended:?}");
-    assert!(ended.log.contains(&format!("cannot serve metrics at {addr}")), "{ended:?}");
+    let exit = Daemon::try_start(&node, command).map(drop).unwrap_err();
+    assert_eq!(exit.status.code(), Some(1), "{exit:?}");
+    assert!(exit.log.contains(&format!("cannot serve metrics at {addr}")), "{exit:?}");
 }
 
 #[test]
@@ -50,8 +50,8 @@ fn malformed_or_idle_clients_do_not_block_others() {
         assert!(response.is_empty() || response.starts_with(expected), "{expected}: {response}");
     }
     // Exceed the connection limit. A client that sends its request promptly must still be served.
-    let mut silent: Vec<_> = (0..400).map(|_| TcpStream::connect(&addr).unwrap()).collect();
-    for stream in &mut silent {
+    let mut idle_streams: Vec<_> = (0..400).map(|_| TcpStream::connect(&addr).unwrap()).collect();
+    for stream in &mut idle_streams {
         // This connection may have been evicted for a newer one.
         stream.write_all(b"GET /metrics HTTP/1.1\r\n").ok();
     }
@@ -61,7 +61,7 @@ fn malformed_or_idle_clients_do_not_block_others() {
         start.elapsed() < Duration::from_secs(9),
         "the response should not wait for idle connections to time out"
     );
-    drop(silent);
+    drop(idle_streams);
     assert_eq!(http_get(&addr, "/healthz").status, 200);
     daemon.stop();
 }

@@ -24,25 +24,25 @@ pub(crate) fn samples(page: &str) -> BTreeMap<String, f64> {
 #[ignore = "slow: run .ci/run"]
 fn leader_reports_each_managers_progress() {
     let [first, second] = nodes::<2>();
-    let (one, addr) = start(&first);
+    let (first_daemon, addr) = start(&first);
     first.coffer(&["cluster", "init"]).assert_ok();
-    let other = second.start();
+    let second_daemon = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
-    let own = id(&first);
+    let first_id = id(&first);
     let second_id = id(&second);
     for n in 0..3 {
         first.secret(&format!("s{n}"), b"value");
     }
     first.coffer_reading(&["secret", "create", "s1", "-"], b"value");
-    let of = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
-    let clock = of("coffer_clock_difference_seconds", &second_id);
+    let series = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
+    let clock_series = series("coffer_clock_difference_seconds", &second_id);
     wait_until("the other manager's clock offset is reported", || {
-        samples(&http_get(&addr, "/metrics").body).contains_key(&clock)
+        samples(&http_get(&addr, "/metrics").body).contains_key(&clock_series)
     });
     let page = http_get(&addr, "/metrics").body;
-    let all = samples(&page);
-    let value = |name: &str| *all.get(name).unwrap_or_else(|| panic!("{name}: {page}"));
-    assert!(value(&clock).abs() < 1.0, "both managers share one clock");
+    let metrics = samples(&page);
+    let value = |name: &str| *metrics.get(name).unwrap_or_else(|| panic!("{name}: {page}"));
+    assert!(value(&clock_series).abs() < 1.0, "both managers share one clock");
     for (name, expected) in [
         ("coffer_raft_leader", 1.0),
         ("coffer_raft_leader_known", 1.0),
@@ -67,20 +67,20 @@ fn leader_reports_each_managers_progress() {
         "coffer_values_memory_bytes",
         "process_resident_memory_bytes",
         "coffer_root_certificate_expiry_timestamp_seconds",
-        &of("coffer_certificate_expiry_timestamp_seconds", &own),
-        &of("coffer_raft_member_matched_index", &second_id),
+        &series("coffer_certificate_expiry_timestamp_seconds", &first_id),
+        &series("coffer_raft_member_matched_index", &second_id),
     ] {
         assert!(value(name) > 0.0, "{name}");
     }
-    assert_eq!(value(&of("coffer_raft_member_voter", &second_id)), 1.0);
-    assert!(value(&of("coffer_raft_member_silent_seconds", &second_id)) < 5.0);
+    assert_eq!(value(&series("coffer_raft_member_voter", &second_id)), 1.0);
+    assert!(value(&series("coffer_raft_member_silent_seconds", &second_id)) < 5.0);
     // Buckets are cumulative.
     let buckets = page.lines().filter(|line| line.contains("_bucket{files=\"log\""));
     let counts: Vec<f64> =
         buckets.map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap()).collect();
     assert!(counts.len() > 10 && counts.is_sorted(), "{counts:?}");
-    other.stop();
-    drop(one);
+    second_daemon.stop();
+    drop(first_daemon);
 }
 
 /// Object names, labels and values must never appear in metrics.
@@ -90,23 +90,23 @@ fn metrics_contain_no_object_names_or_values() {
     let (daemon, addr) = start(&node);
     node.coffer(&["cluster", "init"]).assert_ok();
     let canary = "zk8q7canary";
-    let secret =
+    let secret_args =
         ["secret", "create", "-l", "zk8q7canary-label=zk8q7canary", "zk8q7canary-secret", "-"];
-    node.coffer_reading(&secret, b"zk8q7canary-value").assert_ok();
+    node.coffer_reading(&secret_args, b"zk8q7canary-value").assert_ok();
     node.coffer_reading(&["config", "create", "zk8q7canary-config", "-"], b"zk8q7canary")
         .assert_ok();
     node.coffer_reading(&["secret", "create", "zk8q7canary-secret", "-"], b"zk8q7canary");
     node.coffer(&["secret", "inspect", "zk8q7canary-missing"]);
     node.coffer(&["secret", "rm", "zk8q7canary-missing"]);
     let script = format!("exec sleep 1000; : {}", node.scratch().name());
-    let service = ["service", "create", "-d", "--name", "zk8q7canary-service", "--secret"];
+    let service_args = ["service", "create", "-d", "--name", "zk8q7canary-service", "--secret"];
     let rest = ["zk8q7canary-secret", "--", "sh", "-c", &script];
-    node.coffer(&[&service[..], &rest[..]].concat()).assert_ok();
-    let tokens = node.coffer(&["cluster", "join-token", "-q", "manager"]).word();
+    node.coffer(&[&service_args[..], &rest[..]].concat()).assert_ok();
+    let join_token = node.coffer(&["cluster", "join-token", "-q", "manager"]).word();
     for path in ["/metrics", "/readyz", "/healthz", "/zk8q7canary"] {
         let body = http_get(&addr, path).body;
         assert!(!body.contains(canary), "{path}: {body}");
-        assert!(!body.contains(tokens.rsplit('-').next().unwrap()), "{path}: a token");
+        assert!(!body.contains(join_token.rsplit('-').next().unwrap()), "{path}: a token");
     }
     daemon.stop();
 }

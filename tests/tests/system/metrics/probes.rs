@@ -49,9 +49,9 @@ fn single_manager_stays_healthy_and_reports_a_leader() {
     holds_for("the manager is healthy", Duration::from_secs(4), || {
         let status = node.coffer(&["status"]);
         let page = http_get(&addr, "/metrics").body;
-        let is_known = page.contains("\ncoffer_raft_leader_known 1\n");
+        let has_leader = page.contains("\ncoffer_raft_leader_known 1\n");
         let has_urgent = !page.contains("\ncoffer_warnings{urgent=\"true\"} 0\n");
-        status.code == Some(0) && status.stdout.contains("Healthy.") && is_known && !has_urgent
+        status.code == Some(0) && status.stdout.contains("Healthy.") && has_leader && !has_urgent
     });
     daemon.stop();
 }
@@ -60,12 +60,12 @@ fn single_manager_stays_healthy_and_reports_a_leader() {
 #[ignore = "slow: run .ci/run"]
 fn manager_without_quorum_is_live_but_not_ready() {
     let [first, second] = nodes::<2>();
-    let (_one, addr) = start(&first);
+    let (_first_daemon, addr) = start(&first);
     first.coffer(&["cluster", "init"]).assert_ok();
-    let other = second.start();
+    let second_daemon = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
     wait_until("the cluster is ready", || http_get(&addr, "/readyz").status == 200);
-    other.kill();
+    second_daemon.kill();
     wait_until("the manager is not ready", || {
         let unready = http_get(&addr, "/readyz");
         unready.status == 503 && unready.body.contains("no leader is known")
@@ -74,9 +74,9 @@ fn manager_without_quorum_is_live_but_not_ready() {
     wait_until("the metric reports no leader", || {
         http_get(&addr, "/metrics").body.contains("\ncoffer_raft_leader_known 0\n")
     });
-    let again = second.start();
+    let restarted = second.start();
     wait_until("the manager is ready again", || http_get(&addr, "/readyz").status == 200);
-    drop(again);
+    drop(restarted);
 }
 
 /// The leader keeps sending heartbeats to the follower, and at first keeps the worker's session.
@@ -90,18 +90,18 @@ fn no_node_is_healthy_without_a_majority() {
         join(node, &nodes[0], &token(&nodes[0], role)).assert_ok();
     }
     wait_until("four managers vote", || voters(&nodes[0]) == 4);
-    let code = |at: usize| nodes[at].coffer(&["status"]).code;
-    wait_until("all are healthy", || (0..5).all(|at| code(at) == Some(0)));
-    let leads = leader(&nodes.each_ref());
-    let follower = (leads + 1) % 4;
-    let lost = [(leads + 2) % 4, (leads + 3) % 4];
-    for at in lost {
-        daemons[at].signal(Signal::KILL);
-        wait_until("the manager has exited", || status(&nodes[at]).is_none());
+    let status_code = |i: usize| nodes[i].coffer(&["status"]).code;
+    wait_until("all are healthy", || (0..5).all(|i| status_code(i) == Some(0)));
+    let leader_index = leader(&nodes.each_ref());
+    let follower = (leader_index + 1) % 4;
+    let lost = [(leader_index + 2) % 4, (leader_index + 3) % 4];
+    for i in lost {
+        daemons[i].signal(Signal::KILL);
+        wait_until("the manager has exited", || status(&nodes[i]).is_none());
     }
     std::thread::scope(|scope| {
-        for at in [leads, follower, 4] {
-            scope.spawn(move || assert_eq!(code(at), Some(2), "node {at}"));
+        for i in [leader_index, follower, 4] {
+            scope.spawn(move || assert_eq!(status_code(i), Some(2), "node {i}"));
         }
         scope.spawn(|| assert_eq!(http_get(&addrs[follower], "/readyz").status, 503));
         let page = http_get(&addrs[follower], "/metrics").body;
@@ -118,10 +118,10 @@ fn daemon_shuts_down_cleanly_while_being_probed() {
     let [node] = nodes::<1>();
     let (daemon, addr) = start(&node);
     node.coffer(&["cluster", "init"]).assert_ok();
-    let asking =
+    let prober =
         std::thread::spawn(
             move || while coffer_tests::http::try_http_get(&addr, "/readyz").is_some() {},
         );
     daemon.stop();
-    asking.join().unwrap();
+    prober.join().unwrap();
 }

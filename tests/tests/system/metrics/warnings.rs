@@ -49,15 +49,15 @@ impl<'a> WatchedNode<'a> {
     /// Starts a node's daemon with extra arguments.
     #[track_caller]
     fn start(node: &'a Node, args: &[&str]) -> Self {
-        let one = Self {
+        let watched = Self {
             node,
             metrics: own_address(),
             daemon: RefCell::default(),
             pages: RefCell::default(),
             since: Instant::now(),
         };
-        one.restart(args);
-        one
+        watched.restart(args);
+        watched
     }
 
     /// Starts the daemon again.
@@ -86,10 +86,10 @@ impl<'a> WatchedNode<'a> {
     fn warnings(&self) -> Vec<(String, bool)> {
         let run = self.node.coffer(&["status", "--format", "json"]);
         let status: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
-        let given = status["Warnings"].as_array().cloned().unwrap_or_default();
-        let warnings = given.iter().map(|one| {
-            assert!(one["Hint"].as_str().is_some_and(|hint| !hint.is_empty()), "{run:?}");
-            (one["Text"].as_str().unwrap_or_default().to_owned(), one["Urgent"] == true)
+        let reported = status["Warnings"].as_array().cloned().unwrap_or_default();
+        let warnings = reported.iter().map(|warning| {
+            assert!(warning["Hint"].as_str().is_some_and(|hint| !hint.is_empty()), "{run:?}");
+            (warning["Text"].as_str().unwrap_or_default().to_owned(), warning["Urgent"] == true)
         });
         let warnings: Vec<_> = warnings.collect();
         let is_urgent = warnings.iter().any(|(_, is_urgent)| *is_urgent);
@@ -106,18 +106,18 @@ impl<'a> WatchedNode<'a> {
         let state_dir = self.node.state_dir();
         let state_dir = state_dir.to_str().expect("test paths are UTF-8");
         let run = self.node.coffer(&["doctor", "--format", "json", "--state-dir", state_dir]);
-        let found: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
+        let report: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
         let grade = if row.is_urgent { "bad" } else { "poor" };
-        found["Findings"].as_array().is_some_and(|all| {
-            all.iter().any(|one| {
-                one["Grade"] == grade && row.is(one["Message"].as_str().unwrap_or_default())
+        report["Findings"].as_array().is_some_and(|findings| {
+            findings.iter().any(|finding| {
+                finding["Grade"] == grade && row.is(finding["Message"].as_str().unwrap_or_default())
             })
         })
     }
 
     /// Scrapes the node and returns the alerts that are firing.
     fn alerts(&self) -> Vec<String> {
-        let page = try_http_get(&self.metrics, "/metrics").map(|answer| answer.body);
+        let page = try_http_get(&self.metrics, "/metrics").map(|response| response.body);
         // Use the node's own clock, which a test may have shifted.
         let now = faketime::now(self.node);
         let mut pages = self.pages.borrow_mut();
@@ -133,56 +133,55 @@ impl<'a> WatchedNode<'a> {
     }
 }
 
-/// Waits until all nodes in `by` report the warning, its alerts fire, and it has persisted for a
-/// while.
+/// Waits until all `nodes` report the warning, its alerts fire, and it has persisted for a while.
 #[track_caller]
-fn wait_for_warning(text: &str, by: &[&WatchedNode<'_>]) {
+fn wait_for_warning(text: &str, nodes: &[&WatchedNode<'_>]) {
     let row = Warning::of(text);
-    let is_reported = || by.iter().all(|one| one.reports(row));
+    let is_reported = || nodes.iter().all(|node| node.reports(row));
     wait_until(row.text, is_reported);
     let unhealthy = row.is_urgent.then_some("CofferUnhealthy");
     let expected: BTreeSet<&str> = row.alerts.iter().copied().chain(unhealthy).collect();
     wait_until(&format!("{}: {expected:?}", row.text), || {
-        let firing: BTreeSet<_> = by.iter().flat_map(|one| one.alerts()).collect();
+        let firing: BTreeSet<_> = nodes.iter().flat_map(|node| node.alerts()).collect();
         expected.iter().all(|alert| firing.contains(*alert))
     });
     wait_until_lasting(row.text, MIN_DURATION, is_reported);
     wait_until(&format!("the doctor: {}", row.text), || {
-        by.iter().all(|one| one.doctor_reports(row))
+        nodes.iter().all(|node| node.doctor_reports(row))
     });
     wait_until("all nodes report the same warnings", || {
-        let all: BTreeSet<_> = by.iter().map(|one| kinds(one)).collect();
-        all.len() == 1
+        let kind_sets: BTreeSet<_> = nodes.iter().map(|node| kinds(node)).collect();
+        kind_sets.len() == 1
     });
 }
 
 /// Returns the table rows that match a node's current warnings.
 #[track_caller]
-fn kinds(one: &WatchedNode<'_>) -> BTreeSet<&'static str> {
+fn kinds(node: &WatchedNode<'_>) -> BTreeSet<&'static str> {
     let row = |text: &str| {
         let row = WARNINGS.iter().find(|row| row.is(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
     };
     // Exclude this warning, because each manager reports it only about itself.
     let is_shared = |text: &&str| *text != "this manager cannot serve reads";
-    one.warnings().iter().map(|(text, _)| row(text)).filter(is_shared).collect()
+    node.warnings().iter().map(|(text, _)| row(text)).filter(is_shared).collect()
 }
 
-/// Waits until no node in `by` reports the warning.
+/// Waits until none of `nodes` reports the warning.
 #[track_caller]
-fn wait_until_cleared(text: &str, by: &[&WatchedNode<'_>]) {
+fn wait_until_cleared(text: &str, nodes: &[&WatchedNode<'_>]) {
     let row = Warning::of(text);
     wait_until(&format!("the warning clears: {}", row.text), || {
-        !by.iter().any(|one| one.reports(row))
+        !nodes.iter().any(|node| node.reports(row))
     });
 }
 
 /// Starts the nodes and forms a cluster, initialized by the first.
 #[track_caller]
 fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<WatchedNode<'a>> {
-    let all: Vec<_> = nodes.iter().map(|node| WatchedNode::start(node, args)).collect();
+    let watched: Vec<_> = nodes.iter().map(|node| WatchedNode::start(node, args)).collect();
     join_all(nodes);
-    all
+    watched
 }
 
 /// Forms a cluster from nodes that are already running.

@@ -23,31 +23,31 @@ impl Cluster<'_> {
         node.secret(&removed, b"value");
         node.coffer(&["secret", "rm", &removed]).succeeded();
 
-        let wrong = match self.random.below(3) {
+        let skewed = match self.random.below(3) {
             0 => managers[..1].to_vec(),
             1 => managers[..(managers.len() / 2).max(1)].to_vec(),
             _ => self.shuffled(|_| true),
         };
         let offset_secs = if self.random.below(3) == 0 { -JUMP_SECS } else { JUMP_SECS };
         let is_at_boot = self.random.toss();
-        self.record_fault("clock jump", wrong[0]);
-        self.journal.note(&format!("clocks {wrong:?}: {offset_secs:+} s, at boot: {is_at_boot}"));
-        for at in &wrong {
-            faketime::step(self.machines[*at].node, offset_secs);
+        self.record_fault("clock jump", skewed[0]);
+        self.journal.note(&format!("clocks {skewed:?}: {offset_secs:+} s, at boot: {is_at_boot}"));
+        for index in &skewed {
+            faketime::step(self.machines[*index].node, offset_secs);
             if is_at_boot {
-                self.machines[*at].kill();
-                self.start(*at);
+                self.machines[*index].kill();
+                self.start(*index);
             }
         }
         // The fault has to outlast the managers' polling of each other's clocks.
         thread::sleep(Duration::from_secs(4));
         self.pause(12_000);
-        wrong.iter().for_each(|at| faketime::step(self.machines[*at].node, 0));
+        skewed.iter().for_each(|index| faketime::step(self.machines[*index].node, 0));
 
-        self.episode.may_be_ahead = offset_secs > 0 && 2 * wrong.len() > managers.len();
+        self.episode.may_be_ahead = offset_secs > 0 && 2 * skewed.len() > managers.len();
         self.settle();
-        for at in managers {
-            let trash = self.machines[at].node.coffer(&["secret", "ls", "--deleted"]).assert_ok();
+        for index in managers {
+            let trash = self.machines[index].node.coffer(&["secret", "ls", "--deleted"]).assert_ok();
             assert!(trash.contains(&removed), "a wrong clock has purged the trash");
         }
     }
@@ -69,8 +69,8 @@ impl Cluster<'_> {
         let marker = random_name();
         wait_for_write(self.machines[witness].node);
         self.machines[witness].node.secret(&marker, b"value");
-        for at in &managers[1..] {
-            let node = self.machines[*at].node;
+        for index in &managers[1..] {
+            let node = self.machines[*index].node;
             wait_until("a manager is current", || {
                 node.coffer(&["secret", "inspect", &marker]).code == Some(0)
             });

@@ -85,10 +85,10 @@ struct Plan {
 
 impl Cluster<'_> {
     pub(super) fn run_random_command(&mut self, has_fault: bool) {
-        let weighted = Operation::WEIGHTS.iter().flat_map(|(one, weight)| vec![*one; *weight]);
+        let weighted = Operation::WEIGHTS.iter().flat_map(|(operation, weight)| vec![*operation; *weight]);
         let weighted: Vec<_> = weighted.collect();
         let plan = loop {
-            if self.count(|one| one.is_running() && one.vote != Vote::No) == 0 {
+            if self.count(|machine| machine.is_running() && machine.vote != Vote::No) == 0 {
                 self.start_all();
             }
             let operation = weighted[self.random.below(weighted.len())];
@@ -126,10 +126,10 @@ impl Cluster<'_> {
     /// Chooses the machines for an operation. Returns `None` if the operation is not possible in
     /// the cluster's current state.
     fn plan(&mut self, operation: Operation) -> Option<Plan> {
-        let manager = self.pick(|one| one.is_running() && one.vote != Vote::No)?;
+        let manager = self.pick(|machine| machine.is_running() && machine.vote != Vote::No)?;
         let target = self.pick_target(operation)?;
         let id = self.machines[target].id.clone().unwrap_or_default();
-        let (on, line) = match operation {
+        let (runner, line) = match operation {
             Operation::JoinManager => (target, self.join_line(manager, "manager")?),
             Operation::JoinWorker => (target, self.join_line(manager, "worker")?),
             Operation::Promote => (manager, format!("node promote {id}")),
@@ -148,26 +148,26 @@ impl Cluster<'_> {
             Operation::RotateUnlockKey => (manager, "cluster unlock-key --rotate".to_owned()),
             Operation::Move => (target, String::new()),
         };
-        Some(Plan { operation, on, target, line })
+        Some(Plan { operation, on: runner, target, line })
     }
 
     fn pick_target(&mut self, operation: Operation) -> Option<usize> {
-        let is_member = |one: &Machine| one.id.is_some();
-        let voters = self.count(|one| one.vote == Vote::Yes);
+        let is_member = |machine: &Machine| machine.id.is_some();
+        let voters = self.count(|machine| machine.vote == Vote::Yes);
         match operation {
             Operation::JoinManager | Operation::JoinWorker => {
-                self.pick(|one| one.is_running() && one.id.is_none())
+                self.pick(|machine| machine.is_running() && machine.id.is_none())
             }
-            Operation::Promote => self.pick(|one| is_member(one) && one.vote != Vote::Yes),
-            Operation::Demote => self.pick(|one| is_member(one) && one.vote != Vote::No),
-            Operation::Retire => self.pick(|one| is_member(one) && one.vote == Vote::Yes),
-            Operation::Leave => self.pick(|one| is_member(one) && one.is_running()),
+            Operation::Promote => self.pick(|machine| is_member(machine) && machine.vote != Vote::Yes),
+            Operation::Demote => self.pick(|machine| is_member(machine) && machine.vote != Vote::No),
+            Operation::Retire => self.pick(|machine| is_member(machine) && machine.vote == Vote::Yes),
+            Operation::Leave => self.pick(|machine| is_member(machine) && machine.is_running()),
             // Without another voter, or without a majority, this would destroy the cluster.
-            Operation::ForceLeave if voters < 2 || self.count(|one| !one.is_running()) > 0 => None,
-            Operation::ForceLeave => self.pick(|one| is_member(one) && one.vote == Vote::Yes),
+            Operation::ForceLeave if voters < 2 || self.count(|machine| !machine.is_running()) > 0 => None,
+            Operation::ForceLeave => self.pick(|machine| is_member(machine) && machine.vote == Vote::Yes),
             // Nodes need --manager-addr once all the managers that they know have moved.
             Operation::Move if self.episode.has_moved => None,
-            Operation::Move => self.pick(|one| voters > 2 || one.vote == Vote::No),
+            Operation::Move => self.pick(|machine| voters > 2 || machine.vote == Vote::No),
             Operation::Remove
             | Operation::Renew
             | Operation::RotateRoot
@@ -189,19 +189,19 @@ impl Cluster<'_> {
     /// Runs a command. `meanwhile` runs concurrently, and returns how much longer to wait for the
     /// command.
     fn execute(&mut self, plan: &Plan, meanwhile: impl FnOnce(&mut Self) -> Duration) {
-        let Plan { operation, on, target, .. } = *plan;
+        let Plan { operation, on: runner, target, .. } = *plan;
         if operation == Operation::ForceLeave {
             self.check_majority_serves();
         }
         let vote = self.machines[target].vote;
         self.assume_any_outcome(plan);
-        self.journal.note(&format!("command on {on}: {operation:?} ({target})"));
+        self.journal.note(&format!("command on {runner}: {operation:?} ({target})"));
         let stdout = if matches!(operation, Operation::LockOn | Operation::RotateUnlockKey) {
             File::options().append(true).open(&self.printed_keys).unwrap().into()
         } else {
             Stdio::piped()
         };
-        let call = self.machines[on].spawn_into(&plan.line.split(' ').collect::<Vec<_>>(), stdout);
+        let call = self.machines[runner].spawn_into(&plan.line.split(' ').collect::<Vec<_>>(), stdout);
         let timeout = meanwhile(self);
         let run = call.finish(timeout);
         let outcome = match run.code {
@@ -234,8 +234,8 @@ impl Cluster<'_> {
             // This rotation demotes any manager that is down.
             Operation::RotateCompromisedRoot => {
                 self.episode.has_compromised_root = true;
-                let voters = self.machines.iter_mut().filter(|one| one.vote == Vote::Yes);
-                voters.for_each(|one| one.vote = Vote::Unknown);
+                let voters = self.machines.iter_mut().filter(|machine| machine.vote == Vote::Yes);
+                voters.for_each(|machine| machine.vote = Vote::Unknown);
             }
             _ => {}
         }
@@ -261,12 +261,12 @@ impl Cluster<'_> {
         }
     }
 
-    fn move_machine(&mut self, at: usize) {
+    fn move_machine(&mut self, index: usize) {
         self.episode.has_moved = true;
-        self.machines[at].terminate();
-        self.machines[at].address = coffer_tests::node::own_address();
+        self.machines[index].terminate();
+        self.machines[index].address = coffer_tests::node::own_address();
         self.journal.count("command", "Move succeeded");
-        self.journal.note(&format!("command: move {at} to {}", self.machines[at].address));
-        self.start(at);
+        self.journal.note(&format!("command: move {index} to {}", self.machines[index].address));
+        self.start(index);
     }
 }

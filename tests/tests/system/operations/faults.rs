@@ -13,9 +13,9 @@ use super::machine::{Machine, Vote};
 impl Cluster<'_> {
     pub(super) fn inject_fault(&mut self) {
         self.machines.iter_mut().for_each(Machine::assert_not_exited);
-        let manager = self.pick(|one| one.is_running() && one.vote != Vote::No);
-        let any = self.pick(Machine::is_running);
-        let Some(victim) = manager.filter(|_| self.random.toss()).or(any) else {
+        let manager = self.pick(|machine| machine.is_running() && machine.vote != Vote::No);
+        let fallback = self.pick(Machine::is_running);
+        let Some(victim) = manager.filter(|_| self.random.toss()).or(fallback) else {
             return self.start_all();
         };
         match self.random.below(20) {
@@ -53,10 +53,10 @@ impl Cluster<'_> {
     /// Keeps one manager offline while the cluster is changed and all other nodes are stopped. That
     /// manager is then the first to restart.
     pub(super) fn keep_manager_offline_during_change(&mut self) {
-        if self.count(|one| one.vote == Vote::Yes) < 3 {
+        if self.count(|machine| machine.vote == Vote::Yes) < 3 {
             return;
         }
-        let victim = self.pick(|one| one.vote == Vote::Yes).unwrap();
+        let victim = self.pick(|machine| machine.vote == Vote::Yes).unwrap();
         self.record_fault("off through a change", victim);
         self.machines[victim].kill();
         self.check_majority_serves();
@@ -86,11 +86,11 @@ impl Cluster<'_> {
     /// Kills managers other than `survivor` until no majority is left, and checks `status`.
     fn lose_majority(&mut self, survivor: usize) {
         self.record_fault("majority lost", survivor);
-        let managers = self.shuffled(|one| one.is_running() && one.vote != Vote::No);
-        for at in managers.into_iter().filter(|at| *at != survivor) {
+        let managers = self.shuffled(|machine| machine.is_running() && machine.vote != Vote::No);
+        for index in managers.into_iter().filter(|index| *index != survivor) {
             if !self.lacks_majority() {
-                self.journal.note(&format!("kill {at}"));
-                self.machines[at].kill();
+                self.journal.note(&format!("kill {index}"));
+                self.machines[index].kill();
             }
         }
         self.check_status_without_majority();

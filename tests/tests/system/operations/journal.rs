@@ -25,21 +25,21 @@ impl Journal {
         let hour = secs / 3_600 % 24;
         let minute = secs / 60 % 60;
         let second = secs % 60;
-        let done = (self.total("command"), self.total("fault"));
-        println!("{hour:02}:{minute:02}:{second:02}.{millis:03} {done:?} {text}");
+        let totals = (self.total("command"), self.total("fault"));
+        println!("{hour:02}:{minute:02}:{second:02}.{millis:03} {totals:?} {text}");
     }
 
     pub fn count(&mut self, category: &'static str, name: &str) {
         *self.counts.entry((category, name.to_owned())).or_default() += 1;
     }
 
-    pub fn measure(&mut self, what: &'static str, duration: Duration) {
-        self.note(&format!("{what} after {duration:.1?}"));
-        self.durations.entry(what).or_default().push(duration);
+    pub fn measure(&mut self, label: &'static str, duration: Duration) {
+        self.note(&format!("{label} after {duration:.1?}"));
+        self.durations.entry(label).or_default().push(duration);
     }
 
     pub fn total(&self, category: &str) -> usize {
-        self.counts.iter().filter(|((own, _), _)| *own == category).map(|(_, count)| count).sum()
+        self.counts.iter().filter(|((key, _), _)| *key == category).map(|(_, count)| count).sum()
     }
 
     pub fn summary(&self) -> String {
@@ -52,13 +52,13 @@ impl Journal {
         for ((category, name), count) in &self.counts {
             lines.push(format!("{count:>6} {category}: {name}"));
         }
-        for (what, durations) in &self.durations {
+        for (label, durations) in &self.durations {
             let mut sorted = durations.clone();
             sorted.sort_unstable();
             let count = sorted.len();
             let median = sorted[count / 2];
             let longest = sorted[count - 1];
-            lines.push(format!("{count:>6} {what}: median {median:.1?}, longest {longest:.1?}"));
+            lines.push(format!("{count:>6} {label}: median {median:.1?}, longest {longest:.1?}"));
         }
         lines.join("\n") + "\n"
     }

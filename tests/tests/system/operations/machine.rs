@@ -58,8 +58,8 @@ impl<'a> Machine<'a> {
         command.env("TOKIO_WORKER_THREADS", WORKER_THREADS);
         self.daemon = Some(Daemon::start(self.node, command));
         let Some(file) = self.locked_disk_key() else { return };
-        let printed = fs::read_to_string(printed_keys).unwrap();
-        let key = printed.split_whitespace().rev().find(|key| {
+        let keys = fs::read_to_string(printed_keys).unwrap();
+        let key = keys.split_whitespace().rev().find(|key| {
             UnlockKey::parse(key).is_ok_and(|key| DiskKey::parse_locked(&file, &key).is_ok())
         });
         let key = key.expect("the disk is locked under a key that no command printed");
@@ -153,11 +153,11 @@ impl<'a> Machine<'a> {
     }
 
     /// Stops the daemon and copies its log and its disk, for debugging a failed run.
-    pub fn preserve(&mut self, folder: &Path) {
+    pub fn preserve(&mut self, dir: &Path) {
         self.kill();
-        fs::create_dir_all(folder).ok();
+        fs::create_dir_all(dir).ok();
         let files = [self.node.scratch().path("cofferd.err"), self.node.state_dir()];
-        Command::new("cp").arg("-a").args(files).arg(folder).status().ok();
+        Command::new("cp").arg("-a").args(files).arg(dir).status().ok();
     }
 }
 

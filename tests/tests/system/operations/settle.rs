@@ -46,8 +46,8 @@ impl Survey {
         self.members().iter().find(|member| member["NodeID"] == id && member["Voter"] == true)
     }
 
-    fn id_of(&self, at: usize) -> Option<String> {
-        self.statuses[at].as_ref().map(|status| text(status, "NodeID"))
+    fn id_of(&self, index: usize) -> Option<String> {
+        self.statuses[index].as_ref().map(|status| text(status, "NodeID"))
     }
 }
 
@@ -62,10 +62,10 @@ impl Cluster<'_> {
             self.machines.iter_mut().for_each(Machine::assert_not_exited);
             match self.try_settle(&mut healthy_at) {
                 Ok(survey) => break survey,
-                Err(why) => {
+                Err(reason) => {
                     assert!(
                         start.elapsed() < WAIT_TIMEOUT,
-                        "unsettled: {why}\n{}",
+                        "unsettled: {reason}\n{}",
                         self.describe()
                     );
                 }
@@ -74,22 +74,22 @@ impl Cluster<'_> {
         };
         self.journal.measure("settled", start.elapsed());
         self.episode = Episode::default();
-        for (at, machine) in self.machines.iter_mut().enumerate() {
+        for (index, machine) in self.machines.iter_mut().enumerate() {
             machine.assert_no_panic();
-            machine.id = survey.id_of(at);
+            machine.id = survey.id_of(index);
             let voter = machine.id.as_ref().filter(|id| survey.voter(id).is_some());
             let vote = if voter.is_some() { Vote::Yes } else { Vote::No };
-            let promised = std::mem::replace(&mut machine.vote, vote);
+            let expected = std::mem::replace(&mut machine.vote, vote);
             assert!(
-                [vote, Vote::Unknown].contains(&promised),
-                "node {at} has the wrong voter status; expected {promised:?}"
+                [vote, Vote::Unknown].contains(&expected),
+                "node {index} has the wrong voter status; expected {expected:?}"
             );
             self.episode.managers.extend(voter.map(|id| (id.clone(), machine.address.clone())));
         }
-        let roles: Vec<_> = self.machines.iter().map(|one| (&one.id, one.vote)).collect();
+        let roles: Vec<_> = self.machines.iter().map(|machine| (&machine.id, machine.vote)).collect();
         self.journal.note(&format!("leader {}, nodes {roles:?}", survey.leader));
-        let managers = self.machines.iter().filter(|one| one.vote == Vote::Yes);
-        self.writes.check(&managers.map(|one| one.node).collect::<Vec<_>>());
+        let managers = self.machines.iter().filter(|machine| machine.vote == Vote::Yes);
+        self.writes.check(&managers.map(|machine| machine.node).collect::<Vec<_>>());
     }
 
     fn try_settle(&mut self, healthy_at: &mut [Instant; NODES]) -> Result<Survey, String> {
@@ -111,8 +111,8 @@ impl Cluster<'_> {
         if self.reset_stranded_nodes(&survey, healthy_at) || has_removed {
             return Err("the operator is still cleaning up".to_owned());
         }
-        for at in 0..NODES {
-            self.check_node(&survey, at).map_err(|why| format!("node {at}: {why}"))?;
+        for index in 0..NODES {
+            self.check_node(&survey, index).map_err(|reason| format!("node {index}: {reason}"))?;
         }
         let is_voter = |member: &Value| member["Voter"] == true;
         require(survey.members().iter().all(is_voter), "a learner is left")?;
@@ -124,25 +124,25 @@ impl Cluster<'_> {
     fn survey(&self) -> Option<Survey> {
         let statuses: Vec<_> = self.machines.iter().map(Machine::status).collect();
         let leader = statuses.iter().position(|status| {
-            let leads = |own: &&Value| own["NodeID"] == own["LeaderID"] && own["NodeID"] != "";
-            status.as_ref().filter(leads).is_some()
+            let is_leader = |status: &&Value| status["NodeID"] == status["LeaderID"] && status["NodeID"] != "";
+            status.as_ref().filter(is_leader).is_some()
         })?;
         let query = |args: &[&str]| {
             let run = self.machines[leader].spawn(args).finish(Duration::from_secs(5));
             (run.code == Some(0)).then_some(run.stdout)
         };
         let ids = query(&["node", "ls", "-q"])?;
-        let inspect: Vec<_> = ["node", "inspect"].into_iter().chain(ids.lines()).collect();
-        let records = serde_json::from_str(&query(&inspect)?).ok()?;
+        let inspect_args: Vec<_> = ["node", "inspect"].into_iter().chain(ids.lines()).collect();
+        let records = serde_json::from_str(&query(&inspect_args)?).ok()?;
         Some(Survey { leader, statuses, records })
     }
 
     /// Removes the records of nodes that left, were wiped, or never finished joining.
     fn remove_orphaned_records(&mut self, survey: &Survey) -> bool {
         let is_orphan = |id: &String| {
-            let owns =
-                |at: usize| survey.id_of(at).as_ref().or(self.machines[at].id.as_ref()) == Some(id);
-            !(0..NODES).any(owns)
+            let is_owner =
+                |index: usize| survey.id_of(index).as_ref().or(self.machines[index].id.as_ref()) == Some(id);
+            !(0..NODES).any(is_owner)
         };
         let ids = survey.records.iter().map(|record| text(record, "ID"));
         let orphans: Vec<_> = ids.filter(is_orphan).collect();
@@ -159,11 +159,11 @@ impl Cluster<'_> {
 
     fn reset_stranded_nodes(&mut self, survey: &Survey, healthy_at: &[Instant; NODES]) -> bool {
         let mut has_reset = false;
-        for (at, since) in healthy_at.iter().enumerate() {
-            let Some(reason) = self.reason_to_reset(survey, at, *since) else { continue };
-            self.journal.note(&format!("reset {at}: {reason}"));
-            self.machines[at].id = None;
-            if self.machines[at].node.coffer(&["cluster", "leave", "--force"]).code == Some(0) {
+        for (index, since) in healthy_at.iter().enumerate() {
+            let Some(reason) = self.reason_to_reset(survey, index, *since) else { continue };
+            self.journal.note(&format!("reset {index}: {reason}"));
+            self.machines[index].id = None;
+            if self.machines[index].node.coffer(&["cluster", "leave", "--force"]).code == Some(0) {
                 self.journal.count("cleanup", reason);
             }
             has_reset = true;
@@ -173,9 +173,9 @@ impl Cluster<'_> {
 
     /// Returns the reason why a node must leave and rejoin the cluster, or `None` if none of the
     /// documented reasons applies.
-    fn reason_to_reset(&self, survey: &Survey, at: usize, since: Instant) -> Option<&'static str> {
-        let status = survey.statuses[at].as_ref()?;
-        let id = survey.id_of(at)?;
+    fn reason_to_reset(&self, survey: &Survey, index: usize, since: Instant) -> Option<&'static str> {
+        let status = survey.statuses[index].as_ref()?;
+        let id = survey.id_of(index)?;
         if survey.voter(&id).is_some() {
             return None;
         }
@@ -188,26 +188,26 @@ impl Cluster<'_> {
         let is_unchanged = |(id, address): &&(String, String)| {
             survey.voter(id).is_some_and(|voter| voter["Addr"] == *address)
         };
-        let known = &self.episode.managers;
-        let unchanged = known.iter().filter(is_unchanged).count();
+        let original = &self.episode.managers;
+        let unchanged = original.iter().filter(is_unchanged).count();
         // A worker needs to reach one manager that it knows. A former manager needs a majority of
         // them to confirm its demotion.
         let is_worker = status["ConnectedManager"].is_string();
-        let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= known.len() };
-        if list(status, "Warnings").iter().any(|one| text(one, "Hint").contains("cluster leave")) {
+        let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= original.len() };
+        if list(status, "Warnings").iter().any(|warning| text(warning, "Hint").contains("cluster leave")) {
             Some("left as its status advised")
         } else if self.episode.has_compromised_root {
             Some("left after missing a compromised rotation")
-        } else if !known.is_empty() && has_too_few {
+        } else if !original.is_empty() && has_too_few {
             Some("left after the managers it knew had changed")
         } else {
             None
         }
     }
 
-    fn check_node(&self, survey: &Survey, at: usize) -> Result<(), String> {
-        let machine = &self.machines[at];
-        let Some(status) = &survey.statuses[at] else {
+    fn check_node(&self, survey: &Survey, index: usize) -> Result<(), String> {
+        let machine = &self.machines[index];
+        let Some(status) = &survey.statuses[index] else {
             return require(machine.id.is_none(), "not in a cluster, but never left");
         };
         let id = text(status, "NodeID");
@@ -235,6 +235,6 @@ pub fn list<'a>(status: &'a Value, field: &str) -> &'a [Value] {
     status[field].as_array().map_or(&[], Vec::as_slice)
 }
 
-pub fn require(condition: bool, otherwise: &str) -> Result<(), String> {
-    if condition { Ok(()) } else { Err(otherwise.to_owned()) }
+pub fn require(condition: bool, message: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message.to_owned()) }
 }

@@ -43,13 +43,13 @@ impl Writes {
     /// Attempts one write, and records it if it is acknowledged.
     pub fn write(&self, wire: &Wire) {
         let name = random_name();
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let spec = Some(SecretSpec { name: name.clone() });
         let value = NewValue { spec, value: name.clone().into_bytes(), version_limit: 1 };
         let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         let path = "/coffer.v1.Configs/Create";
         if matches!(wire.call_within(TIMEOUT, path, request.encode_to_vec()), Some(Ok(_))) {
-            self.acknowledged.lock().unwrap().push((name, sent));
+            self.acknowledged.lock().unwrap().push((name, sent_at));
             self.total.fetch_add(1, Ordering::Relaxed);
             self.remove_one_obsolete(wire);
         }
@@ -62,7 +62,7 @@ impl Writes {
 
     /// Returns whether a write that was sent after `start` has been acknowledged.
     pub fn has_succeeded_since(&self, start: Instant) -> bool {
-        self.acknowledged.lock().unwrap().iter().any(|(_, sent)| *sent > start)
+        self.acknowledged.lock().unwrap().iter().any(|(_, sent_at)| *sent_at > start)
     }
 
     pub fn total(&self) -> usize {

@@ -24,8 +24,8 @@ fn names(node: &Node) -> Vec<String> {
 }
 
 fn lost(node: &Node, acknowledged: &[String]) -> Verdict {
-    let there = names(node);
-    let lost: Vec<_> = acknowledged.iter().filter(|name| !there.contains(name)).collect();
+    let stored = names(node);
+    let lost: Vec<_> = acknowledged.iter().filter(|name| !stored.contains(name)).collect();
     if lost.is_empty() { Ok(()) } else { Err(format!("acknowledged and lost: {lost:?}")) }
 }
 
@@ -55,7 +55,7 @@ fn acknowledged_writes_survive_power_loss() {
             disk.power_off();
             daemon.kill();
             disk.power_on(&mut rng);
-            daemon = Daemon::try_start(&node, node.cofferd()).map_err(|ended| ended.log)?;
+            daemon = Daemon::try_start(&node, node.cofferd()).map_err(|exit| exit.log)?;
             lost(&node, &acknowledged)?;
         }
         Ok(())
@@ -80,7 +80,7 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
         disk.power_off();
         daemon.kill();
         disk.power_on(&mut rng);
-        let _daemon = Daemon::try_start(&node, node.cofferd()).map_err(|ended| ended.log)?;
+        let _daemon = Daemon::try_start(&node, node.cofferd()).map_err(|exit| exit.log)?;
         lost(&node, &acknowledged)
     });
 }
@@ -98,19 +98,19 @@ fn unpersisted_vote_cannot_elect_a_leader() {
         for node in &nodes {
             wait_until("all managers are voters", || voters(node) == 3);
         }
-        let first = leader(&nodes.each_ref());
-        let other = (first + 1) % 3;
-        let bad = (first + 2) % 3;
-        disks[bad].set(|faults| faults.hangs = true);
-        daemons[first].take().expect("the daemon is running").kill();
-        let left = [&nodes[other], &nodes[bad]];
+        let old_leader = leader(&nodes.each_ref());
+        let other = (old_leader + 1) % 3;
+        let faulty = (old_leader + 2) % 3;
+        disks[faulty].set(|faults| faults.hangs = true);
+        daemons[old_leader].take().expect("the daemon is running").kill();
+        let survivors = [&nodes[other], &nodes[faulty]];
         let start = Instant::now();
         let mut elected = None;
         while start.elapsed() < planted.look_for(ELECTIONS) && elected.is_none() {
-            elected = leader_of(&left);
+            elected = leader_of(&survivors);
         }
-        disks[bad].set(|faults| faults.hangs = false);
-        wait_until("a leader is elected once the disk recovers", || leader_of(&left).is_some());
+        disks[faulty].set(|faults| faults.hangs = false);
+        wait_until("a leader is elected once the disk recovers", || leader_of(&survivors).is_some());
         match elected {
             None => Ok(()),
             Some(_) => Err(format!("elected {:.1?} after the leader died", start.elapsed())),

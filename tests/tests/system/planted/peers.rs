@@ -29,53 +29,53 @@ fn audit_names_the_manager_that_forwarded_a_call() {
     assert_check_finds(check, &["forwarded-caller-trusted"], |planted| {
         let nodes = planted.nodes::<3>();
         let _daemons = form(&nodes);
-        let first = leader(&nodes.each_ref());
-        let liar = (first + 1) % 3;
-        let blamed = (first + 2) % 3;
+        let leader_index = leader(&nodes.each_ref());
+        let liar = (leader_index + 1) % 3;
+        let blamed = (leader_index + 2) % 3;
         let impostor = Impostor::of(&nodes[liar]);
         // The config does not exist, but the rejected call is still audited.
         let remove = Some(SecretId { class: 1, id: "a".repeat(25) });
         let actor = Actor { uid: 4_321, pid: 1, call: 33, node: id(&nodes[blamed]) };
         let request =
             ProposeRequest { command: Some(RemoveCommand { actor: Some(actor), remove }) };
-        let answer = impostor.call(&nodes[first], "/coffer.v1.Raft/Propose", &request);
-        answer.map_err(|status| status.to_string())?;
-        let shown =
-            nodes[first].coffer(&["audit", "tail", "-n", "50", "--format", "json"]).assert_ok();
-        let record = shown.lines().find(|line| line.contains("4321"));
-        let record = record.ok_or_else(|| format!("the call is not in the audit log: {shown}"))?;
-        let named = format!("\"Node\":\"{}\"", impostor.id());
-        if record.contains(&named) { Ok(()) } else { Err(record.to_owned()) }
+        let response = impostor.call(&nodes[leader_index], "/coffer.v1.Raft/Propose", &request);
+        response.map_err(|status| status.to_string())?;
+        let output =
+            nodes[leader_index].coffer(&["audit", "tail", "-n", "50", "--format", "json"]).assert_ok();
+        let record = output.lines().find(|line| line.contains("4321"));
+        let record = record.ok_or_else(|| format!("the call is not in the audit log: {output}"))?;
+        let expected = format!("\"Node\":\"{}\"", impostor.id());
+        if record.contains(&expected) { Ok(()) } else { Err(record.to_owned()) }
     });
 }
 
 fn three_ready(nodes: &[Node; 3]) {
     for node in nodes {
-        let own = id(node);
+        let node_id = id(node);
         wait_until("all managers are voters", || voters(node) == 3);
-        wait_until("all nodes are ready", || listed(&nodes[0], &own).starts_with("Ready"));
+        wait_until("all nodes are ready", || listed(&nodes[0], &node_id).starts_with("Ready"));
     }
 }
 
-fn ask(impostor: &Impostor, by: &Node) -> Result<Vec<u8>, Status> {
+fn ask(impostor: &Impostor, target: &Node) -> Result<Vec<u8>, Status> {
     // Retry, because a node's connections are closed when it loses its membership.
-    let is_cut = |answer: &Result<_, Status>| {
-        answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unknown)
+    let is_disconnect = |response: &Result<_, Status>| {
+        response.as_ref().is_err_and(|status| status.code() == tonic::Code::Unknown)
     };
-    let mut answers = (0..5).map(|_| impostor.call(by, READ_INDEX, &Empty {}));
-    let first = answers.find(|answer| !is_cut(answer));
+    let mut responses = (0..5).map(|_| impostor.call(target, READ_INDEX, &Empty {}));
+    let first = responses.find(|response| !is_disconnect(response));
     first.unwrap_or_else(|| Err(Status::unknown("the connection was closed on every attempt")))
 }
 
-fn is_accepted(impostor: &Impostor, by: &Node) -> bool {
-    match ask(impostor, by) {
+fn is_accepted(impostor: &Impostor, target: &Node) -> bool {
+    match ask(impostor, target) {
         Err(status) => status.code() == tonic::Code::FailedPrecondition,
         Ok(_) => true,
     }
 }
 
-fn check_rejected(impostor: &Impostor, by: &Node) -> Verdict {
-    match ask(impostor, by) {
+fn check_rejected(impostor: &Impostor, target: &Node) -> Verdict {
+    match ask(impostor, target) {
         Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(()),
         Err(status) => Err(format!("accepted, or rejected for another reason: {status}")),
         Ok(_) => Err("the call succeeded".to_owned()),
@@ -147,16 +147,16 @@ fn raft_vote_survives_a_restart() {
         let nodes = planted.nodes::<3>();
         let mut daemons = form(&nodes);
         three_ready(&nodes);
-        let mut candidates = [1, 2].map(|at| Impostor::of(&nodes[at]));
+        let mut candidates = [1, 2].map(|i| Impostor::of(&nodes[i]));
         // Within a term, a vote for a higher Raft ID can replace one for a lower ID, but not the
         // reverse.
-        candidates.sort_by_key(|one| std::cmp::Reverse(one.raft_id()));
+        candidates.sort_by_key(|candidate| std::cmp::Reverse(candidate.raft_id()));
         daemons.drain(1..).for_each(Daemon::kill);
         wait_until("the manager votes for the first candidate", || {
             is_granted(&candidates[0], &nodes[0])
         });
         daemons.pop().expect("one daemon is left").kill();
-        let _daemon = Daemon::try_start(&nodes[0], nodes[0].cofferd()).map_err(|e| e.log)?;
+        let _daemon = Daemon::try_start(&nodes[0], nodes[0].cofferd()).map_err(|exit| exit.log)?;
         wait_until("the manager accepts Raft calls", || is_accepted(&candidates[1], &nodes[0]));
         let start = Instant::now();
         // Keep trying, because the first requests may be rejected for another reason.
@@ -171,10 +171,10 @@ fn raft_vote_survives_a_restart() {
     });
 }
 
-fn is_granted(candidate: &Impostor, by: &Node) -> bool {
+fn is_granted(candidate: &Impostor, target: &Node) -> bool {
     let vote = Some(Vote { term: FAR_TERM, node: candidate.raft_id(), committed: false });
-    let last = Some(LogId { term: FAR_TERM - 1, node: candidate.raft_id(), index: FAR_TERM });
-    let request = VoteRequest { vote, last, is_pre_vote: false, is_leadership_transfer: false };
-    let answer = candidate.call(by, "/coffer.v1.Raft/Vote", &request);
-    answer.is_ok_and(|answer| VoteResponse::decode(&answer[..]).is_ok_and(|vote| vote.granted))
+    let last_log = Some(LogId { term: FAR_TERM - 1, node: candidate.raft_id(), index: FAR_TERM });
+    let request = VoteRequest { vote, last: last_log, is_pre_vote: false, is_leadership_transfer: false };
+    let response = candidate.call(target, "/coffer.v1.Raft/Vote", &request);
+    response.is_ok_and(|response| VoteResponse::decode(&response[..]).is_ok_and(|vote| vote.granted))
 }

@@ -18,8 +18,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 fn config(node: &Node, timeout: Duration) -> Option<InspectSecretResponse> {
     let request = InspectSecretRequest { reference: "c".to_owned() };
     let path = "/coffer.v1.Configs/Inspect";
-    let answer = Wire::lazy(node).call_within(timeout, path, request.encode_to_vec())?.ok()?;
-    InspectSecretResponse::decode(&answer[..]).ok()
+    let response = Wire::lazy(node).call_within(timeout, path, request.encode_to_vec())?.ok()?;
+    InspectSecretResponse::decode(&response[..]).ok()
 }
 
 fn version(node: &Node, timeout: Duration) -> Option<u32> {
@@ -41,8 +41,8 @@ fn rotate(node: &Node) {
     };
     wait_until("the other managers accept a write", || {
         let path = "/coffer.v1.Configs/Rotate";
-        let answer = Wire::lazy(node).call_within(CALL_TIMEOUT, path, request.encode_to_vec());
-        answer.is_some_and(|answer| answer.is_ok())
+        let response = Wire::lazy(node).call_within(CALL_TIMEOUT, path, request.encode_to_vec());
+        response.is_some_and(|response| response.is_ok())
     });
 }
 
@@ -63,16 +63,16 @@ fn partitioned_manager_serves_no_stale_reads() {
 fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
     let nodes = proxied_nodes(planted);
     let routes = nodes.each_ref().map(|node| {
-        let own = |address: Option<&str>| address.expect("the node has an address").to_owned();
-        (own(node.advertised()), own(node.address()))
+        let unwrap_address = |address: Option<&str>| address.expect("the node has an address").to_owned();
+        (unwrap_address(node.advertised()), unwrap_address(node.address()))
     });
     let proxies = Proxies::start(&routes);
     let mut daemons = Vec::new();
-    for (at, node) in nodes.iter().enumerate() {
-        let started = Daemon::spawn(node, node.cofferd());
-        proxies.set_pid(at, Some(started.pid()));
-        daemons.push(started.ready());
-        if at == 0 {
+    for (index, node) in nodes.iter().enumerate() {
+        let spawned = Daemon::spawn(node, node.cofferd());
+        proxies.set_pid(index, Some(spawned.pid()));
+        daemons.push(spawned.ready());
+        if index == 0 {
             node.coffer(&["cluster", "init"]).assert_ok();
             continue;
         }
@@ -85,18 +85,18 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
         wait_until("every manager has the config", || version(node, CALL_TIMEOUT) == Some(1));
         wait_until("all managers are voters", || coffer_tests::cluster::voters(node) == 3);
     }
-    let first = leader(&nodes.each_ref());
-    let (cut, rest) = if is_leader { (first, (first + 1) % 3) } else { ((first + 1) % 3, first) };
+    let leader_index = leader(&nodes.each_ref());
+    let (isolated, connected) = if is_leader { (leader_index, (leader_index + 1) % 3) } else { ((leader_index + 1) % 3, leader_index) };
     proxies.change(|rules| {
-        for other in (0..3).filter(|other| *other != cut) {
-            rules[cut][other].is_held = true;
-            rules[other][cut].is_held = true;
+        for other in (0..3).filter(|other| *other != isolated) {
+            rules[isolated][other].is_held = true;
+            rules[other][isolated].is_held = true;
         }
     });
-    rotate(&nodes[rest]);
-    let read = version(&nodes[cut], CALL_TIMEOUT);
+    rotate(&nodes[connected]);
+    let read_version = version(&nodes[isolated], CALL_TIMEOUT);
     proxies.heal();
-    match read {
+    match read_version {
         Some(1) => Err(format!(
             "stale read from the partitioned {}",
             if is_leader { "leader" } else { "follower" }
@@ -115,19 +115,19 @@ fn all_managers_have_identical_state() {
             let nodes = planted.nodes::<3>();
             let _daemons = form(&nodes);
             nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").assert_ok();
-            let shown = nodes.each_ref().map(|node| {
-                let mut shown = String::new();
+            let outputs = nodes.each_ref().map(|node| {
+                let mut output = String::new();
                 wait_until("the manager serves the config", || {
                     let run = node.coffer(&["config", "inspect", "c"]);
-                    shown = run.stdout;
+                    output = run.stdout;
                     run.code == Some(0)
                 });
-                shown
+                output
             });
-            if shown.iter().all(|one| *one == shown[0]) {
+            if outputs.iter().all(|output| *output == outputs[0]) {
                 Ok(())
             } else {
-                Err(format!("{shown:?}"))
+                Err(format!("{outputs:?}"))
             }
         },
     );

@@ -22,10 +22,10 @@ fn create(node: &Node, name: &str, value: &[u8]) -> bool {
 
 fn inspect(node: &Node, name: &str) -> Result<Value, String> {
     let request = InspectSecretRequest { reference: name.to_owned() };
-    let answer = Wire::of(node).call("/coffer.v1.Configs/Inspect", request.encode_to_vec());
-    let answer = answer.map_err(|status| status.to_string())?;
-    let answer = InspectSecretResponse::decode(&answer[..]).map_err(|error| error.to_string())?;
-    answer.value.ok_or_else(|| "no config".to_owned())
+    let response = Wire::of(node).call("/coffer.v1.Configs/Inspect", request.encode_to_vec());
+    let response = response.map_err(|status| status.to_string())?;
+    let response = InspectSecretResponse::decode(&response[..]).map_err(|error| error.to_string())?;
+    response.value.ok_or_else(|| "no config".to_owned())
 }
 
 fn current(node: &Node, name: &str) -> Result<u32, String> {
@@ -45,9 +45,9 @@ fn retried_request_is_applied_once() {
         let send = || wire.call("/coffer.v1.Configs/Create", request.encode_to_vec());
         let first = send().map_err(|status| status.to_string())?;
         // If the request were applied again, it would fail with a name conflict.
-        let again = send().map_err(|status| status.message().to_owned())?;
-        let id = |answer: Vec<u8>| CreateSecretsResponse::decode(&answer[..]).map(|made| made.ids);
-        if id(first) == id(again) { Ok(()) } else { Err("two configs".to_owned()) }
+        let second = send().map_err(|status| status.message().to_owned())?;
+        let id = |response: Vec<u8>| CreateSecretsResponse::decode(&response[..]).map(|created| created.ids);
+        if id(first) == id(second) { Ok(()) } else { Err("two configs".to_owned()) }
     });
 }
 
@@ -134,20 +134,20 @@ fn damaged_log_prevents_startup() {
             }
             daemon.kill();
             let log = node.state_dir().join("cluster/log");
-            let names = fs::read_dir(&log)
+            let paths = fs::read_dir(&log)
                 .expect("the log directory exists")
                 .flatten()
                 .map(|entry| entry.path());
             let newest =
-                names.filter(|path| path.extension().is_some_and(|end| end == "seg")).max();
+                paths.filter(|path| path.extension().is_some_and(|extension| extension == "seg")).max();
             let newest = newest.expect("there is a segment");
             let mut bytes = fs::read(&newest).expect("the segment is readable");
-            let used = bytes.iter().rposition(|byte| *byte != 0).expect("the segment is not empty");
-            bytes[used / 2 / 4096 * 4096 + 100] ^= 1;
+            let last_used = bytes.iter().rposition(|byte| *byte != 0).expect("the segment is not empty");
+            bytes[last_used / 2 / 4096 * 4096 + 100] ^= 1;
             fs::write(&newest, bytes).expect("the segment is writable");
             match Daemon::try_start(&node, node.cofferd()) {
-                Err(ended) if ended.log.contains("damaged") => Ok(()),
-                Err(ended) => Err(format!("the daemon exited for another reason: {}", ended.log)),
+                Err(exit) if exit.log.contains("damaged") => Ok(()),
+                Err(exit) => Err(format!("the daemon exited for another reason: {}", exit.log)),
                 Ok(_) => Err("the daemon started despite losing acknowledged writes".to_owned()),
             }
         },
@@ -174,5 +174,5 @@ fn values_encrypted_by_an_older_version_still_decrypt() {
 }
 
 fn restarted(node: &Node) -> Result<Daemon<'_>, String> {
-    Daemon::try_start(node, node.cofferd()).map_err(|ended| ended.log)
+    Daemon::try_start(node, node.cofferd()).map_err(|exit| exit.log)
 }

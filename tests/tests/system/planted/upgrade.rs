@@ -42,7 +42,7 @@ fn newer(node: &Node) -> Command {
 impl ManagerSlot<'_> {
     /// Stops the daemon and starts `program` in its place.
     fn restart_as(&self, program: fn(&Node) -> Command) {
-        let _alone = self.open.write().unwrap();
+        let _guard = self.open.write().unwrap();
         let mut daemon = self.daemon.lock().unwrap();
         daemon.take().expect("the daemon is running").stop();
         *daemon = Some(Daemon::start(self.node, program(self.node)));
@@ -61,19 +61,19 @@ struct WriteStats {
     refused: Vec<String>,
 }
 
-fn write(places: &[ManagerSlot<'_>], by: usize, is_over: &AtomicBool) -> WriteStats {
+fn write(slots: &[ManagerSlot<'_>], writer_id: usize, is_over: &AtomicBool) -> WriteStats {
     let mut stats = WriteStats::default();
-    for round in by.. {
+    for round in writer_id.. {
         if is_over.load(Ordering::Relaxed) {
             return stats;
         }
-        let place = &places[round % places.len()];
-        let Ok(_open) = place.open.try_read() else { continue };
+        let slot = &slots[round % slots.len()];
+        let Ok(_guard) = slot.open.try_read() else { continue };
         let version =
-            NewVersion { reference: format!("w{by}"), value: b"next".to_vec(), expected: 0 };
+            NewVersion { reference: format!("w{writer_id}"), value: b"next".to_vec(), expected: 0 };
         let request =
             RotateSecretsRequest { versions: vec![version], ..RotateSecretsRequest::default() };
-        let wire = Wire::lazy(place.node);
+        let wire = Wire::lazy(slot.node);
         let start = Instant::now();
         match wire.call_within(WRITE_TIMEOUT, "/coffer.v1.Configs/Rotate", request.encode_to_vec())
         {
@@ -97,14 +97,14 @@ fn change_label(node: &Node) -> coffer_tests::Run {
     node.coffer(&["config", "update", "--label-add", "by=hand", "quiet"])
 }
 
-/// Restarts the current leader until manager `wanted` is elected.
-fn make_leader(places: &[ManagerSlot<'_>; 3], wanted: usize, program: [fn(&Node) -> Command; 3]) {
+/// Restarts the current leader until manager `target` is elected.
+fn make_leader(slots: &[ManagerSlot<'_>; 3], target: usize, programs: [fn(&Node) -> Command; 3]) {
     wait_until("the chosen manager is the leader", || {
-        let leads = leader(&places.each_ref().map(|place| place.node));
-        if leads != wanted {
-            places[leads].restart_as(program[leads]);
+        let current = leader(&slots.each_ref().map(|slot| slot.node));
+        if current != target {
+            slots[current].restart_as(programs[current]);
         }
-        leads == wanted
+        current == target
     });
 }
 
@@ -115,7 +115,7 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     needs::planted_bugs();
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes).into_iter();
-    let places = nodes.each_ref().map(|node| ManagerSlot {
+    let slots = nodes.each_ref().map(|node| ManagerSlot {
         node,
         daemon: Mutex::new(daemons.next()),
         open: RwLock::default(),
@@ -125,46 +125,46 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     }
     let is_over = AtomicBool::new(false);
     let stats = thread::scope(|scope| {
-        let writers = [0, 1].map(|by| {
-            let places = &places;
+        let writers = [0, 1].map(|writer_id| {
+            let slots = &slots;
             let is_over = &is_over;
-            scope.spawn(move || write(places, by, is_over))
+            scope.spawn(move || write(slots, writer_id, is_over))
         });
-        let over = StopOnDrop(&is_over);
-        upgrade(&places);
-        drop(over);
+        let stop_guard = StopOnDrop(&is_over);
+        upgrade(&slots);
+        drop(stop_guard);
         writers.map(|writer| writer.join().unwrap())
     });
-    for WriteStats { done, longest, refused } in stats {
-        println!("{done} writes, the longest took {longest:.1?}");
+    for WriteStats { done: succeeded, longest, refused } in stats {
+        println!("{succeeded} writes, the longest took {longest:.1?}");
         assert!(refused.is_empty(), "refused: {refused:?}");
-        assert!(done > 20, "{done} writes");
+        assert!(succeeded > 20, "{succeeded} writes");
     }
 }
 
-fn upgrade(places: &[ManagerSlot<'_>; 3]) {
-    let nodes = places.each_ref().map(|place| place.node);
+fn upgrade(slots: &[ManagerSlot<'_>; 3]) {
+    let nodes = slots.each_ref().map(|slot| slot.node);
     // The leader is first an older manager, and then the newer one. In both cases the new feature
     // is rejected, while everything else works.
     let first = (leader(&nodes) + 1) % 3;
-    places[first].restart_as(newer);
-    let known = Level::known().0;
+    slots[first].restart_as(newer);
+    let current = Level::known().0;
     let next = next_level();
-    let early = format!(
-        "this operation requires feature level {next}, but the cluster is at level {known}"
+    let expected = format!(
+        "this operation requires feature level {next}, but the cluster is at level {current}"
     );
-    let refused = |node: &Node| change_label(node).stderr.contains(&early);
-    assert!(refused(nodes[first]));
+    let is_refused = |node: &Node| change_label(node).stderr.contains(&expected);
+    assert!(is_refused(nodes[first]));
     let mut programs: [fn(&Node) -> Command; 3] = [older; 3];
     programs[first] = newer;
-    make_leader(places, first, programs);
-    assert!(refused(nodes[first]));
+    make_leader(slots, first, programs);
+    assert!(is_refused(nodes[first]));
 
     // Downgrade, and then upgrade all managers.
-    places[first].restart_as(older);
-    for place in places {
-        assert_eq!(level(place.node), Some(known.into()));
-        place.restart_as(newer);
+    slots[first].restart_as(older);
+    for slot in slots {
+        assert_eq!(level(slot.node), Some(current.into()));
+        slot.restart_as(newer);
     }
     for node in nodes {
         wait_until("the feature level is raised", || level(node) == Some(next.into()));
@@ -172,17 +172,17 @@ fn upgrade(places: &[ManagerSlot<'_>; 3]) {
     }
 
     // From here on, a downgrade fails and changes nothing.
-    let place = &places[first];
-    let _alone = place.open.write().unwrap();
-    place.daemon.lock().unwrap().take().expect("the daemon is running").stop();
-    let Err(ended) = Daemon::try_start(place.node, older(place.node)) else {
+    let slot = &slots[first];
+    let _guard = slot.open.write().unwrap();
+    slot.daemon.lock().unwrap().take().expect("the daemon is running").stop();
+    let Err(exit) = Daemon::try_start(slot.node, older(slot.node)) else {
         panic!("an older version started on a state that it does not support")
     };
-    assert_eq!(ended.status.code(), Some(1), "{}", ended.log);
-    let last = ended.log.lines().last().unwrap_or_default();
+    assert_eq!(exit.status.code(), Some(1), "{}", exit.log);
+    let last_line = exit.log.lines().last().unwrap_or_default();
     let version = format!("feature level {next} of cofferd {}", env!("CARGO_PKG_VERSION"));
-    assert!(last.contains(&version), "{last}");
-    let daemon = Daemon::start(place.node, newer(place.node));
-    change_label(place.node).assert_ok();
+    assert!(last_line.contains(&version), "{last_line}");
+    let daemon = Daemon::start(slot.node, newer(slot.node));
+    change_label(slot.node).assert_ok();
     daemon.stop();
 }

@@ -67,8 +67,8 @@ impl Clients {
 
     /// Returns the APIs of a random manager.
     pub fn endpoint(&self) -> Endpoint {
-        let all = self.endpoints.lock().unwrap();
-        all[usize::try_from(random_number()).unwrap() % all.len()].clone()
+        let endpoints = self.endpoints.lock().unwrap();
+        endpoints[usize::try_from(random_number()).unwrap() % endpoints.len()].clone()
     }
 
     /// Creates the counters, and registers an instance in the catalog.
@@ -79,23 +79,23 @@ impl Clients {
         consul.put("agent/service/register", r#"{"Name": "external", "Port": 80}"#).expect(200);
     }
 
-    pub fn spawn<'a>(&'a self, scope: &'a Scope<'a, '_>, nodes: &'a [Node], over: &'a AtomicBool) {
+    pub fn spawn<'a>(&'a self, scope: &'a Scope<'a, '_>, nodes: &'a [Node], is_over: &'a AtomicBool) {
         for node in nodes {
             let wire = Wire::lazy(node);
-            scope.spawn(move || repeat(over, PAUSE, || self.writes.write(&wire)));
+            scope.spawn(move || repeat(is_over, PAUSE, || self.writes.write(&wire)));
         }
-        scope.spawn(move || repeat(over, PAUSE, || self.increment_vault()));
-        scope.spawn(move || repeat(over, PAUSE, || self.increment_consul()));
+        scope.spawn(move || repeat(is_over, PAUSE, || self.increment_vault()));
+        scope.spawn(move || repeat(is_over, PAUSE, || self.increment_consul()));
         let mut index = 0;
-        scope.spawn(move || repeat(over, PAUSE / 10, || self.watch(&mut index)));
+        scope.spawn(move || repeat(is_over, PAUSE / 10, || self.watch(&mut index)));
     }
 
     pub fn increment_vault(&self) -> Option<()> {
         let floor = self.vault.load(SeqCst);
-        let read = served(self.endpoint().vault.try_send("GET", VAULT_COUNTER, b""))?.data();
-        let value = read["data"]["n"].as_u64().unwrap();
+        let current = served(self.endpoint().vault.try_send("GET", VAULT_COUNTER, b""))?.data();
+        let value = current["data"]["n"].as_u64().unwrap();
         assert!(value >= floor, "Vault's API acknowledged {floor}, and then returned {value}");
-        let options = json!({"cas": read["metadata"]["version"]});
+        let options = json!({"cas": current["metadata"]["version"]});
         let body = json!({"data": {"n": value + 1}, "options": options}).to_string();
         let reply = self.endpoint().vault.try_send("POST", VAULT_COUNTER, body.as_bytes());
         served(reply.filter(|reply| !reply.text().contains("check-and-set")))?;
@@ -104,8 +104,8 @@ impl Clients {
     }
 
     pub fn increment_consul(&self) -> Option<()> {
-        let (value, read) = self.read_consul("")?;
-        let path = format!("{CONSUL_COUNTER}?cas={}", read.json[0]["ModifyIndex"]);
+        let (value, current) = self.read_consul("")?;
+        let path = format!("{CONSUL_COUNTER}?cas={}", current.json[0]["ModifyIndex"]);
         let body = (value + 1).to_string();
         let reply = self.endpoint().consul.try_send("PUT", &path, body.as_bytes());
         served(reply).filter(|reply| reply.json == true)?;

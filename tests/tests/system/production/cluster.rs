@@ -63,12 +63,12 @@ impl<'a> Cluster<'a> {
             random: SeededRng::new(seed),
             journal: Journal::new(seed),
         };
-        (0..NODES).for_each(|at| cluster.power_on(at));
+        (0..NODES).for_each(|index| cluster.power_on(index));
         let first = cluster.manager();
         query(first, "swarm init --autolock").unwrap();
-        for at in (0..NODES).filter(|at| *at != MANAGER) {
-            let role = if cluster.managers.contains(&at) { "manager" } else { "worker" };
-            let run = join(&nodes[at], first, &token(first, role));
+        for index in (0..NODES).filter(|index| *index != MANAGER) {
+            let role = if cluster.managers.contains(&index) { "manager" } else { "worker" };
+            let run = join(&nodes[index], first, &token(first, role));
             // On a busy machine, the join may time out and finish in the background.
             assert!(run.code == Some(0) || run.stderr.contains("in the background"), "{run:?}");
         }
@@ -84,60 +84,60 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn manager_nodes(&self) -> Vec<&'a Node> {
-        self.managers.iter().map(|at| &self.nodes[*at]).collect()
+        self.managers.iter().map(|index| &self.nodes[*index]).collect()
     }
 
-    pub fn power_on(&mut self, at: usize) {
-        let node = &self.nodes[at];
+    pub fn power_on(&mut self, index: usize) {
+        let node = &self.nodes[index];
         let mut command = node.supervisor();
         command.env("COFFERD_UNLOCK_COMMAND", set_command(node, WORKS));
         command.env("COFFERD_UNLOCK_TEST_INTERVAL", "1m");
         let scripts = binaries::source_tree().join("tests/tests/system/production");
         command.env("PATH", format!("{}:{}", scripts.display(), std::env::var("PATH").unwrap()));
-        self.supervisors[at] = Some(Daemon::start(node, command));
+        self.supervisors[index] = Some(Daemon::start(node, command));
     }
 
     /// Kills the supervisor, the daemon and the tasks of each of these nodes.
     pub fn power_off(&mut self, victims: &[usize]) {
-        let running = victims.iter().filter_map(|at| self.supervisors[*at].as_ref());
+        let running = victims.iter().filter_map(|index| self.supervisors[*index].as_ref());
         for process in running.flat_map(Daemon::family).collect::<Vec<_>>() {
             process.signal(Signal::KILL).ok();
         }
-        for at in victims {
-            supervisor::kill_orphan(&self.nodes[*at]);
-            self.supervisors[*at] = None;
+        for index in victims {
+            supervisor::kill_orphan(&self.nodes[*index]);
+            self.supervisors[*index] = None;
         }
     }
 
     /// Polls until `check` succeeds. Panics with its last error and the cluster's state on timeout.
     #[track_caller]
-    pub fn wait<T>(&self, what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    pub fn wait<T>(&self, description: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
         let start = Instant::now();
         loop {
-            let why = match check() {
-                Ok(found) => return found,
-                Err(why) => why,
+            let reason = match check() {
+                Ok(value) => return value,
+                Err(reason) => reason,
             };
-            assert!(start.elapsed() < WAIT_TIMEOUT, "stuck: {what}: {why}\n{}", self.describe());
+            assert!(start.elapsed() < WAIT_TIMEOUT, "stuck: {description}: {reason}\n{}", self.describe());
             thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Waits until every node is healthy in its assigned role.
     pub fn check_nodes(&self) {
-        (0..NODES).for_each(|at| self.wait(&format!("node {at}"), || self.check_node(at)));
+        (0..NODES).for_each(|index| self.wait(&format!("node {index}"), || self.check_node(index)));
     }
 
-    fn check_node(&self, at: usize) -> Result<(), String> {
-        let status = status(&self.nodes[at]).ok_or("no status")?;
+    fn check_node(&self, index: usize) -> Result<(), String> {
+        let status = status(&self.nodes[index]).ok_or("no status")?;
         for warning in list(&status, "Warnings").iter().map(|warning| text(warning, "Text")) {
             require(LASTING_WARNINGS.iter().any(|part| warning.contains(part)), &warning)?;
         }
         require(status["Healthy"] == true, "not healthy")?;
-        if !self.managers.contains(&at) {
+        if !self.managers.contains(&index) {
             return require(status["ConnectedManager"].is_string(), "not a worker");
         }
-        let voters = list(&status, "Managers").iter().filter(|one| one["Voter"] == true);
+        let voters = list(&status, "Managers").iter().filter(|manager| manager["Voter"] == true);
         require(voters.count() == self.managers.len(), "wrong number of voters")?;
         require(status["Autolock"] == true, "autolock is off")
     }
@@ -145,10 +145,10 @@ impl<'a> Cluster<'a> {
     fn describe(&self) -> String {
         let lines = ["node ls", "service ps web batch rotator", "volume ps", "cert ca"];
         let lines = lines.into_iter().chain(["cert ps web", "secret inspect --pretty db"]);
-        let calls = (0..NODES).map(|at| (at, "status")).chain(lines.map(|line| (MANAGER, line)));
-        let outputs = calls.map(|(at, line)| {
-            let run = self.nodes[at].coffer(&words(line));
-            format!("--- {line} on {at}\n{}{}", run.stdout, run.stderr)
+        let calls = (0..NODES).map(|index| (index, "status")).chain(lines.map(|line| (MANAGER, line)));
+        let outputs = calls.map(|(index, line)| {
+            let run = self.nodes[index].coffer(&words(line));
+            format!("--- {line} on {index}\n{}{}", run.stdout, run.stderr)
         });
         outputs.collect::<Vec<_>>().concat()
     }
@@ -160,18 +160,18 @@ impl Drop for Cluster<'_> {
         if !thread::panicking() {
             return;
         }
-        (0..NODES).for_each(|at| self.remove_container(at));
+        (0..NODES).for_each(|index| self.remove_container(index));
         let name = format!("coffer-production-{}", coffer_tests::scratch::random_name());
-        let folder = coffer_tests::scratch::failures_dir().join(name);
-        for (at, node) in self.nodes.iter().enumerate() {
-            let own = folder.join(at.to_string());
-            fs::create_dir_all(&own).ok();
+        let dir = coffer_tests::scratch::failures_dir().join(name);
+        for (index, node) in self.nodes.iter().enumerate() {
+            let node_dir = dir.join(index.to_string());
+            fs::create_dir_all(&node_dir).ok();
             // Move the log, because a dropped `Daemon` would print all of it.
-            fs::rename(node.scratch().path("cofferd.err"), own.join("cofferd.err")).ok();
-            self.power_off(&[at]);
-            Command::new("cp").arg("-a").arg(node.state_dir()).arg(own).status().ok();
+            fs::rename(node.scratch().path("cofferd.err"), node_dir.join("cofferd.err")).ok();
+            self.power_off(&[index]);
+            Command::new("cp").arg("-a").arg(node.state_dir()).arg(node_dir).status().ok();
         }
-        println!("the logs and disks of all nodes are in {}", folder.display());
+        println!("the logs and disks of all nodes are in {}", dir.display());
     }
 }
 

@@ -43,7 +43,7 @@ impl Operation {
 impl Cluster<'_> {
     /// Runs a command during a fault, and checks that everything makes progress afterward.
     pub fn run_step(&mut self, operation: Operation, fault: Fault) {
-        let on = self.pick(self.managers.clone());
+        let runner = self.pick(self.managers.clone());
         let target = self.random.below(NODES);
         let line = self.plan(operation, target);
         let id = self.ids[target].clone();
@@ -53,8 +53,8 @@ impl Cluster<'_> {
             self.remove_container(target);
         }
         self.journal.count("command", &format!("{operation:?}"));
-        self.journal.note(&format!("command on {on}: {line}"));
-        let call = self.spawn(on, &line);
+        self.journal.note(&format!("command on {runner}: {line}"));
+        let call = self.spawn(runner, &line);
         self.pause(600);
         self.inject(fault, &victims);
         if let Err(error) = finish(call) {
@@ -72,8 +72,8 @@ impl Cluster<'_> {
     }
 
     pub fn pick(&mut self, candidates: impl IntoIterator<Item = usize>) -> usize {
-        let all: Vec<_> = candidates.into_iter().collect();
-        all[self.random.below(all.len())]
+        let candidates: Vec<_> = candidates.into_iter().collect();
+        candidates[self.random.below(candidates.len())]
     }
 
     fn plan(&mut self, operation: Operation, target: usize) -> String {
@@ -94,13 +94,13 @@ impl Cluster<'_> {
     }
 
     fn plan_role_change(&mut self) -> String {
-        let mut candidates = (0..NODES).filter(|at| !STEADY.contains(at));
-        if let Some(worker) = candidates.find(|at| !self.managers.contains(at)) {
+        let mut candidates = (0..NODES).filter(|index| !STEADY.contains(index));
+        if let Some(worker) = candidates.find(|index| !self.managers.contains(index)) {
             self.managers.push(worker);
             return format!("node promote {}", self.ids[worker]);
         }
-        let manager = self.pick((0..NODES).filter(|at| !STEADY.contains(at)));
-        self.managers.retain(|at| *at != manager);
+        let manager = self.pick((0..NODES).filter(|index| !STEADY.contains(index)));
+        self.managers.retain(|index| *index != manager);
         format!("node demote {}", self.ids[manager])
     }
 
@@ -108,15 +108,15 @@ impl Cluster<'_> {
         self.wait("the drained node stops its tasks", || {
             let line = format!("node ps {id} --format {{{{.Name}}}}:{{{{.CurrentState}}}}");
             let tasks = query(self.manager(), &line)?;
-            let runs = |task: &str| task.contains(":Running") && !task.starts_with("shop");
-            require(!tasks.lines().any(runs), &tasks)
+            let is_running = |task: &str| task.contains(":Running") && !task.starts_with("shop");
+            require(!tasks.lines().any(is_running), &tasks)
         });
         let line = format!("node update --availability active {id}");
         self.wait(&line, || query(self.manager(), &line));
     }
 
-    fn spawn(&self, on: usize, line: &str) -> Call {
-        let mut command = self.nodes[on].coffer_command(&words(line));
+    fn spawn(&self, runner: usize, line: &str) -> Call {
+        let mut command = self.nodes[runner].coffer_command(&words(line));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         Call(command.spawn().unwrap())
     }

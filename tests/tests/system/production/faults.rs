@@ -43,17 +43,17 @@ impl Cluster<'_> {
     /// Chooses a fault's victims, and removes the containers of those that will reboot.
     pub fn prepare(&mut self, fault: Fault) -> Vec<usize> {
         let is_fatal = !matches!(fault, Fault::Pause | Fault::Partition);
-        let spares = self.is_steady && is_fatal || fault == Fault::RebootMajority;
-        let mut victims: Vec<_> = (0..NODES).filter(|at| !spares || !STEADY.contains(at)).collect();
+        let spares_steady = self.is_steady && is_fatal || fault == Fault::RebootMajority;
+        let mut victims: Vec<_> = (0..NODES).filter(|index| !spares_steady || !STEADY.contains(index)).collect();
         if !matches!(fault, Fault::RebootMajority | Fault::RebootAll) {
             let leader = leader(&self.nodes.iter().collect::<Vec<_>>());
-            let any = self.pick(victims.clone());
+            let random_victim = self.pick(victims.clone());
             let hits_leader = self.random.toss() && victims.contains(&leader);
-            victims = vec![if hits_leader { leader } else { any }];
+            victims = vec![if hits_leader { leader } else { random_victim }];
             self.journal.note(&format!("the leader is {leader}"));
         }
         if matches!(fault, Fault::Reboot | Fault::RebootMajority | Fault::RebootAll) {
-            victims.iter().for_each(|at| self.remove_container(*at));
+            victims.iter().for_each(|index| self.remove_container(*index));
         }
         victims
     }
@@ -61,12 +61,12 @@ impl Cluster<'_> {
     pub fn inject(&mut self, fault: Fault, victims: &[usize]) {
         self.journal.count("fault", &format!("{fault:?}"));
         self.journal.note(&format!("fault: {fault:?} {victims:?}"));
-        let at = victims[0];
-        let daemon = supervisor::daemon(&self.nodes[at]);
+        let victim = victims[0];
+        let daemon = supervisor::daemon(&self.nodes[victim]);
         match fault {
             Fault::KillDaemon => daemon.signal(Signal::KILL).unwrap(),
             Fault::Reload => {
-                self.supervisors[at].as_ref().unwrap().signal(Signal::HUP);
+                self.supervisors[victim].as_ref().unwrap().signal(Signal::HUP);
                 wait_until("the old daemon exits", || !daemon.is_alive());
             }
             Fault::Pause => {
@@ -75,10 +75,10 @@ impl Cluster<'_> {
                 daemon.signal(Signal::CONT).unwrap();
             }
             Fault::Partition => {
-                self.hosts.cut(at, true);
+                self.hosts.cut(victim, true);
                 self.check_majority_serves();
                 self.pause(20_000);
-                self.hosts.cut(at, false);
+                self.hosts.cut(victim, false);
             }
             Fault::Reboot | Fault::RebootMajority | Fault::RebootAll => self.reboot(victims),
         }
@@ -100,9 +100,9 @@ impl Cluster<'_> {
         }
         let mut order = victims.to_vec();
         order.rotate_left(self.random.below(victims.len()));
-        for at in order {
-            fs::remove_dir_all(self.nodes[at].run_dir()).unwrap();
-            self.power_on(at);
+        for index in order {
+            fs::remove_dir_all(self.nodes[index].run_dir()).unwrap();
+            self.power_on(index);
         }
     }
 

@@ -27,9 +27,9 @@ pub struct Samples(BTreeMap<String, (u32, Vec<[usize; 3]>)>);
 impl Samples {
     /// Samples each process, and returns a line for the journal.
     pub fn take(&mut self, cluster: &Cluster) -> String {
-        let processes = STEADY.into_iter().zip(["worker", "manager"]).flat_map(|(at, role)| {
-            let daemon = supervisor::daemon(&cluster.nodes[at]).pid;
-            let supervisor = cluster.supervisors[at].as_ref().unwrap().pid();
+        let processes = STEADY.into_iter().zip(["worker", "manager"]).flat_map(|(index, role)| {
+            let daemon = supervisor::daemon(&cluster.nodes[index]).pid;
+            let supervisor = cluster.supervisors[index].as_ref().unwrap().pid();
             [(role.to_owned(), daemon), (format!("{role}'s supervisor"), supervisor)]
         });
         let mut parts = vec!["[KiB, descriptors, threads]".to_owned()];
@@ -42,8 +42,8 @@ impl Samples {
             }
             parts.push(format!("{name} {usage:?}"));
             if cluster.is_steady {
-                let (first, samples) = self.0.entry(name.clone()).or_insert((pid, Vec::new()));
-                assert_eq!(pid, *first, "the steady {name} has restarted");
+                let (first_pid, samples) = self.0.entry(name.clone()).or_insert((pid, Vec::new()));
+                assert_eq!(pid, *first_pid, "the steady {name} has restarted");
                 samples.push(usage);
             }
         }
@@ -93,8 +93,8 @@ pub fn fill_response_cache(manager: &Node) {
 }
 
 fn median(samples: &[[usize; 3]], quarter: usize, column: usize) -> usize {
-    let part = &samples[samples.len() * quarter / 4..samples.len() * (quarter + 1) / 4];
-    let mut values: Vec<_> = part.iter().map(|sample| sample[column]).collect();
+    let window = &samples[samples.len() * quarter / 4..samples.len() * (quarter + 1) / 4];
+    let mut values: Vec<_> = window.iter().map(|sample| sample[column]).collect();
     values.sort_unstable();
     values[values.len() / 2]
 }

@@ -41,16 +41,16 @@ impl Cluster<'_> {
         let expected = INVENTORY.map(|line| run(old, line));
         let serials = run(old, CERTIFICATES);
         self.wait_for_backup(self.applied_index());
-        (0..NODES).for_each(|at| self.remove_container(at));
+        (0..NODES).for_each(|index| self.remove_container(index));
         self.power_off(&Vec::from_iter(0..NODES));
 
-        let folder = old.scratch().path("backups");
-        let names = fs::read_dir(&folder).unwrap().map(|file| file.unwrap().file_name());
-        let last = folder.join(names.max().unwrap());
+        let dir = old.scratch().path("backups");
+        let names = fs::read_dir(&dir).unwrap().map(|file| file.unwrap().file_name());
+        let latest_backup = dir.join(names.max().unwrap());
         let new = &Node::for_test().with_address();
         let daemon = new.start();
         let key = new.scratch().file("key.txt", IDENTITY.as_bytes());
-        run(new, &format!("backup restore -i {} {}", key.display(), last.display()));
+        run(new, &format!("backup restore -i {} {}", key.display(), latest_backup.display()));
         for (line, expected) in INVENTORY.iter().zip(expected) {
             assert!(run(new, line) == expected, "the restore changed the output of `{line}`");
         }

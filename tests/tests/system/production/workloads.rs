@@ -57,18 +57,18 @@ impl Cluster<'_> {
         run("service create -d --name rotator --mode replicated-job --restart-condition none \
              --secret source=db@standby,target=standby -- grep -q . /run/secrets/standby");
         // Tasks that come and go would hide a trend in the steady nodes' descriptors.
-        let elsewhere =
-            STEADY.map(|at| format!("--constraint node.id!={}", self.ids[at])).join(" ");
+        let constraints =
+            STEADY.map(|index| format!("--constraint node.id!={}", self.ids[index])).join(" ");
         run(&format!(
-            "service create -d --name batch --replicas 2 --restart-delay 1s {elsewhere} \
+            "service create -d --name batch --replicas 2 --restart-delay 1s {constraints} \
              --config source=consul/app/counter,target=counter -- sleep infinity"
         ));
-        let web = format!(
+        let create_web = format!(
             "service create -d --name web --mode global --restart-delay 1s {GRANTS} \
              --label consul.port=80 --label consul.drain=1s \
              --cert web,per=task,ttl=1h,exec=true -- sh -c"
         );
-        manager.coffer(&[words(&web), vec![READER]].concat()).succeeded();
+        manager.coffer(&[words(&create_web), vec![READER]].concat()).succeeded();
         run(&format!("volume create shop {GRANTS} --cert web,ttl=1h"));
     }
 
@@ -88,8 +88,8 @@ impl Cluster<'_> {
         self.check_volumes(vault);
         self.wait("the tasks", || self.check_tasks(manager, NODES, vault));
         self.wait("the catalog", || self.check_catalog("web", NODES));
-        for at in &self.managers {
-            self.wait(&format!("DNS on {at}"), || check_dns(&self.hosts.address(*at)));
+        for index in &self.managers {
+            self.wait(&format!("DNS on {index}"), || check_dns(&self.hosts.address(*index)));
         }
         self.wait("the rotation of the nodes' root", || {
             let run = manager.coffer(&["cluster", "ca", "--status"]);
@@ -135,7 +135,7 @@ impl Cluster<'_> {
     pub fn check_tasks(&self, manager: &Node, count: usize, counter: u64) -> Result<(), String> {
         let services = query(manager, "service ls --format {{.Name}}={{.Replicas}}")?;
         let expected = ["batch=2/2".to_owned(), format!("web={count}/{count}")];
-        require(expected.iter().all(|one| services.contains(one)), &services)?;
+        require(expected.iter().all(|replicas| services.contains(replicas)), &services)?;
         let tasks = query(manager, "service ps web -f desired-state=running --format {{.ID}}")?;
         require(tasks.lines().count() == count, &tasks)?;
         let serials = query(manager, "cert ps web --format {{.Serial}}")?;
@@ -148,7 +148,7 @@ impl Cluster<'_> {
             let may_fail = |log: String| log.contains("cannot resend FUSE requests");
             assert!(
                 !line.contains("| failed ")
-                    || self.supervisors.iter().flatten().any(|one| may_fail(one.log())),
+                    || self.supervisors.iter().flatten().any(|supervisor| may_fail(supervisor.log())),
                 "a read failed: {line}"
             );
             check_report(line, counter, &serials)?;
@@ -163,8 +163,8 @@ impl Cluster<'_> {
         require(reply.json.as_array().map(Vec::len) == Some(count), &reply.text())
     }
 
-    pub fn remove_container(&self, at: usize) {
-        if let Some(engine) = self.engines.get(at) {
+    pub fn remove_container(&self, index: usize) {
+        if let Some(engine) = self.engines.get(index) {
             docker(engine, &["rm", "-f", "shop"]);
         }
     }
@@ -196,9 +196,9 @@ impl Cluster<'_> {
 /// Starts the engine's container, unless it exists.
 fn start_container(engine: &Engine) {
     if engine.call("GET", "/containers/shop/json", "").unwrap().status == 404 {
-        let run = "run -d --name shop --network none --label coffer.on-rotation=HUP \
+        let command = "run -d --name shop --network none --label coffer.on-rotation=HUP \
             --volume-driver coffer -v shop:/run/secrets box:1 sh -c";
-        docker(engine, &[words(run), vec![READER]].concat()).succeeded();
+        docker(engine, &[words(command), vec![READER]].concat()).succeeded();
     }
 }
 
@@ -213,15 +213,15 @@ fn start_unit(node: &Node, counter: u64) -> Result<u64, String> {
     let key = load("web.key.pem")?;
     assert!(key_matches(&key, &chain, &coffer_os::entropy::source()), "wrong key for {chain}");
     let expiry_secs = Summary::of_pem(&chain).unwrap().not_after_secs;
-    let left_secs = expiry_secs.saturating_sub(coffer_os::clock::now().secs());
-    require(left_secs > LIFETIME_SECS_MIN, "the certificate was not renewed")?;
+    let remaining_secs = expiry_secs.saturating_sub(coffer_os::clock::now().secs());
+    require(remaining_secs > LIFETIME_SECS_MIN, "the certificate was not renewed")?;
     require(value["n"].as_u64() >= Some(counter), "stale counter").map(|()| expiry_secs)
 }
 
 /// Checks that a line from `READER` shows at least `counter`, and one of the serial numbers.
 fn check_report(line: &str, counter: u64, serials: &str) -> Result<(), String> {
-    let [.., read, pem] = words(line)[..] else { return Err(format!("no report: {line}")) };
-    let is_new = read.parse().is_ok_and(|read: u64| read >= counter);
+    let [.., reported, pem] = words(line)[..] else { return Err(format!("no report: {line}")) };
+    let is_new = reported.parse().is_ok_and(|reported: u64| reported >= counter);
     require(is_new, &format!("expected at least {counter}: {line}"))?;
     let hex = HEXLOWER.encode(&BASE64.decode(pem.as_bytes()).unwrap_or_default());
     let is_current = serials.split_whitespace().any(|serial| hex.contains(serial));

@@ -26,18 +26,18 @@ fn assert_fails(run: Run, text: &str) {
 fn fields_are_changed_and_read_separately() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let ok = |line: &str, input: &str| coffer(&node, line, input).word();
-    ok("secret create --json db -", &format!("{DB}\n"));
-    assert_eq!(ok("secret rotate --field password db -", "t\"wo"), "db version 2");
-    assert!(ok("secret rotate --field password db -", "t\"wo").contains("nothing was changed"));
-    assert_eq!(ok("secret read --field password db", ""), "t\"wo");
-    assert_eq!(ok("exec --secret P=db@1,field=password -- printenv P", ""), "one");
-    ok("secret rotate --field-rm empty db", "");
-    ok("secret rotate --json --merge db -", r#"{"password":null,"tls":true}"#);
-    assert_eq!(ok("secret read db", ""), r#"{"port":5432.0,"tls":true,"user":"shop"}"#);
-    ok("secret create --field key --generate api", "");
-    assert_eq!(ok("secret read --field key api", "").len(), 32);
-    ok("secret create raw -", r#"{"a":1}"#);
+    let run_ok = |line: &str, input: &str| coffer(&node, line, input).word();
+    run_ok("secret create --json db -", &format!("{DB}\n"));
+    assert_eq!(run_ok("secret rotate --field password db -", "t\"wo"), "db version 2");
+    assert!(run_ok("secret rotate --field password db -", "t\"wo").contains("nothing was changed"));
+    assert_eq!(run_ok("secret read --field password db", ""), "t\"wo");
+    assert_eq!(run_ok("exec --secret P=db@1,field=password -- printenv P", ""), "one");
+    run_ok("secret rotate --field-rm empty db", "");
+    run_ok("secret rotate --json --merge db -", r#"{"password":null,"tls":true}"#);
+    assert_eq!(run_ok("secret read db", ""), r#"{"port":5432.0,"tls":true,"user":"shop"}"#);
+    run_ok("secret create --field key --generate api", "");
+    assert_eq!(run_ok("secret read --field key api", "").len(), 32);
+    run_ok("secret create raw -", r#"{"a":1}"#);
     for (line, input, text) in [
         ("secret read --field gone db", "", "has no field \"gone\""),
         ("secret read --field a raw", "", "is raw bytes"),
@@ -51,15 +51,15 @@ fn fields_are_changed_and_read_separately() {
     ] {
         assert_fails(coffer(&node, line, input), text);
     }
-    assert_eq!(ok("secret rotate --json raw -", r#"{"a":1}"#), "raw version 2");
-    ok("config create --json db -", DB);
+    assert_eq!(run_ok("secret rotate --json raw -", r#"{"a":1}"#), "raw version 2");
+    run_ok("config create --json db -", DB);
     for class in ["secret", "config"] {
         let mut edit = node.coffer_command(&[class, "edit", "db"]);
         Run::of(edit.env("EDITOR", "sed -i /port/d"), b"").assert_ok();
-        let shown = node.coffer(&[class, "inspect", "--pretty", "db"]).assert_ok();
-        assert!(shown.contains("(current), JSON object") && !shown.contains("5432.0"), "{shown}");
+        let output = node.coffer(&[class, "inspect", "--pretty", "db"]).assert_ok();
+        assert!(output.contains("(current), JSON object") && !output.contains("5432.0"), "{output}");
     }
-    assert_eq!(ok("secret read db", ""), r#"{"tls":true,"user":"shop"}"#);
+    assert_eq!(run_ok("secret read db", ""), r#"{"tls":true,"user":"shop"}"#);
     daemon.stop();
 }
 
@@ -82,15 +82,15 @@ fn concurrent_field_changes_are_all_kept() {
 fn granted_field_follows_changes_and_cannot_be_removed() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let ok = |line: &str, input| coffer(&node, line, input).word();
-    ok("secret create --json db -", DB);
-    ok("config create --template-driver golang url -", r#"{{ secret "user" }}@db:"#);
+    let run_ok = |line: &str, input| coffer(&node, line, input).word();
+    run_ok("secret create --json db -", DB);
+    run_ok("config create --template-driver golang url -", r#"{{ secret "user" }}@db:"#);
     let grants = "--secret source=db,field=user --secret source=db,field=empty --config url";
     let files = "/run/configs/url /run/secrets/empty";
-    assert_eq!(ok(&format!("run {grants} -- cat {files}"), ""), "shop@db:");
-    assert_eq!(ok("run --secret source=db,field=port,env=P -- printenv P", ""), "5432.0");
+    assert_eq!(run_ok(&format!("run {grants} -- cat {files}"), ""), "shop@db:");
+    assert_eq!(run_ok("run --secret source=db,field=port,env=P -- printenv P", ""), "5432.0");
     node.service("web", &["source=db,field=password"], PRINT);
-    ok("service update -d --update-monitor 100ms web", "");
+    run_ok("service update -d --update-monitor 100ms web", "");
     node.logs_with("web", "<one>");
     daemon.stop();
     let daemon = node.start();
@@ -114,19 +114,19 @@ fn worker_receives_only_the_granted_field() {
     let [granted, other] = [(); 2].map(|()| random_text() + &random_text());
     let json = serde_json::json!({ "a": granted, "b": other, "c": "" }).to_string();
     coffer(&manager, "secret create --json db -", &json).assert_ok();
-    let create = "volume create shop --secret source=db,field=a --secret source=db,field=c";
-    coffer(&manager, create, "").succeeded();
-    let reads = |id| read_credential(request_credential(&worker, "shop.service", id));
-    wait_until("the unit reads its field", || reads("a").as_deref() == Some(&granted));
+    let create_command = "volume create shop --secret source=db,field=a --secret source=db,field=c";
+    coffer(&manager, create_command, "").succeeded();
+    let read_field = |id| read_credential(request_credential(&worker, "shop.service", id));
+    wait_until("the unit reads its field", || read_field("a").as_deref() == Some(&granted));
     let is_held = |value: &String| {
         !Trace::of(value.as_bytes()).matches_in(daemons[1].pid()).unwrap().is_empty()
     };
     assert_eq!([&granted, &other].map(is_held), [true, false]);
-    let update =
+    let update_command =
         "volume update shop --secret-rm db,field=a --secret-add source=db,field=b,target=a";
-    coffer(&manager, update, "").succeeded();
-    wait_until("the file has the other field", || reads("a").as_deref() == Some(&other));
-    assert_eq!(reads("c").as_deref(), Some(""));
+    coffer(&manager, update_command, "").succeeded();
+    wait_until("the file has the other field", || read_field("a").as_deref() == Some(&other));
+    assert_eq!(read_field("c").as_deref(), Some(""));
 }
 
 #[test]

@@ -42,18 +42,18 @@ fn import_keeps_numbers_times_deletions_and_settings() {
     cluster::wait_for_write(&node);
     for path in [METADATA, "secret/metadata/empty"] {
         let mut expected = source.get(path).data();
-        let found = copy.get(path).data();
+        let actual = copy.get(path).data();
         if let Some(deleted) = expected["versions"].get_mut("6") {
             // The source does not return the value of a deleted version.
             deleted["destroyed"] = true.into();
         }
         let keys = settings.as_object().unwrap().keys().map(String::as_str);
         for key in keys.chain(["versions", "current_version", "oldest_version"]) {
-            assert_eq!(found[key], expected[key], "{path} {key}");
+            assert_eq!(actual[key], expected[key], "{path} {key}");
         }
     }
-    let third = format!("{DATA}?version=3");
-    assert_eq!(copy.get(&third).data(), source.get(&third).data());
+    let version_3_path = format!("{DATA}?version=3");
+    assert_eq!(copy.get(&version_3_path).data(), source.get(&version_3_path).data());
     copy.get(DATA).expect(404);
     assert_eq!(import(&node, source, &["--rotate"]), "same\nsame");
     daemon.stop();
@@ -108,6 +108,6 @@ fn import_spares_running_programs_and_unrelated_history() {
     write(copy, 4);
     (4..=20).for_each(|number| write(source, number));
     assert_eq!(import(&node, source, &["--rotate"]), "rotated");
-    let read = copy.get(DATA).data();
-    assert_eq!([&read["data"]["n"], &read["metadata"]["version"]], [20, 5]);
+    let current = copy.get(DATA).data();
+    assert_eq!([&current["data"]["n"], &current["metadata"]["version"]], [20, 5]);
 }

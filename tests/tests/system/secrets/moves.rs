@@ -30,7 +30,7 @@ fn grants_follow_a_rename_without_a_restart() {
             let records = node.coffer(&["audit", "--object", name]).stdout;
             ["CreateService", "renamed to prod/shop/pw", "Rotate"]
                 .iter()
-                .all(|it| records.contains(it))
+                .all(|text| records.contains(text))
         });
     }
 }
@@ -43,8 +43,8 @@ fn move_and_copy_first_show_who_gains_access() {
     let dev = Person::new("dev").invited(&node, "--role developer --names prod/*");
     as_root(&node, "access invite -q ann --role reader --names prod/a/*");
     as_root(&node, "access invite -q bob --role reader --names prod/b/*");
-    let create = "secret create --json -l env=prod -l com.docker.stack.namespace=s prod/a/db -";
-    node.coffer_reading(&words(create), br#"{"user":"app"}"#).succeeded();
+    let create_command = "secret create --json -l env=prod -l com.docker.stack.namespace=s prod/a/db -";
+    node.coffer_reading(&words(create_command), br#"{"user":"app"}"#).succeeded();
 
     let plan = as_root(&node, "secret mv --dry-run prod/a/db prod/b/db");
     assert_eq!(plan, "Gains see, read: bob\nLoses see, read: ann");

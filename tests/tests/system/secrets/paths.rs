@@ -35,19 +35,19 @@ fn prefixes_and_rights_select_subtrees() {
     let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     create(&node, &["a-1", "a-2/x", "a-3", "p/s", "p/s/db", "p/s/x/y", "p/st/db", "P/s/db"]);
-    let ok = |line: &str| coffer(&node, line, "x").word();
+    let run_ok = |line: &str| coffer(&node, line, "x").word();
     for (prefix, names) in [("p/s/", "p/s/db\np/s/x/y"), ("a-", "a-1\na-2/x\na-3"), ("P", "P/s/db")]
     {
-        assert_eq!(ok(&format!("secret ls --format {{{{.Name}}}} {prefix}")), names);
+        assert_eq!(run_ok(&format!("secret ls --format {{{{.Name}}}} {prefix}")), names);
     }
-    ok("config create p/c -");
-    ok("config create q/c -");
-    assert_eq!(ok("config ls --format {{.Name}} q/"), "q/c");
+    run_ok("config create p/c -");
+    run_ok("config create q/c -");
+    assert_eq!(run_ok("config ls --format {{.Name}} q/"), "q/c");
     assert_fails(&coffer(&node, "secret create p/../x -", "x"), "invalid name");
     assert_fails(&coffer(&node, "secret create coffer/x -", "x"), "reserved");
     let token = vault_api::token(&node, "app", "reader", "p/s/*");
-    ok("access grant app reader a-*");
-    let login = format!("login {} --token-file -", ok("access login-line"));
+    run_ok("access grant app reader a-*");
+    let login = format!("login {} --token-file -", run_ok("access login-line"));
     let as_app = |line: &str| {
         let mut command = Command::new(coffer_tests::binaries::coffer());
         command.env_clear().env("HOME", node.scratch().folder()).args(line.split(' '));
@@ -78,8 +78,8 @@ fn docker_api_creates_and_lists_plain_names_only() {
         socket.read_to_string(&mut reply).unwrap();
         reply
     };
-    let listed = send("GET /v1.44/secrets", "");
-    assert!(listed.contains("\"plain\"") && !listed.contains("prod/db"), "{listed}");
+    let listing = send("GET /v1.44/secrets", "");
+    assert!(listing.contains("\"plain\"") && !listing.contains("prod/db"), "{listing}");
     let refused = send("POST /v1.44/configs/create", r#"{"Name":"a/b","Data":"YQ=="}"#);
     assert!(refused.contains(" 400 ") && refused.contains("invalid name, only 64"), "{refused}");
     daemon.stop();
@@ -89,32 +89,32 @@ fn docker_api_creates_and_lists_plain_names_only() {
 fn special_characters_work_in_commands_and_policies() {
     let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
-    let ok = |line: &str, input: &str| coffer(&node, line, input).word();
+    let run_ok = |line: &str, input: &str| coffer(&node, line, input).word();
     for class in ["secret", "config"] {
-        let id = ok(&format!("{class} create ODD -"), "one");
-        ok(&format!("{class} rotate ODD -"), "two");
+        let id = run_ok(&format!("{class} create ODD -"), "one");
+        run_ok(&format!("{class} rotate ODD -"), "two");
         let mut edit = node.coffer_command(&[class, "edit", &id]);
         Run::of(edit.env("EDITOR", "sed -i s/two/three/"), b"").assert_ok();
     }
-    ok("secret activate ODD@1", "");
+    run_ok("secret activate ODD@1", "");
     vault_api::token(&node, "app", "reader", ODD);
     daemon.stop();
     let daemon = node.start();
     cluster::wait_for_write(&node);
-    assert_eq!(ok("secret read ODD@3", ""), "three");
+    assert_eq!(run_ok("secret read ODD@3", ""), "three");
     assert_fails(&coffer(&node, "secret read ODD", ""), "append @current");
-    assert_eq!(ok("run --secret \"source=ODD@2\",target=a -- cat /run/secrets/a", ""), "two");
+    assert_eq!(run_ok("run --secret \"source=ODD@2\",target=a -- cat /run/secrets/a", ""), "two");
     assert_eq!(
-        ok("run --secret ODD@current -- grep -Rh one /run/secrets/", "").get(..3),
+        run_ok("run --secret ODD@current -- grep -Rh one /run/secrets/", "").get(..3),
         Some("one")
     );
-    let policy = ok("access export", "");
+    let policy = run_ok("access export", "");
     assert!(policy.contains(&format!("grant app reader '{ODD}'")), "{policy}");
-    ok("access revoke app reader ODD", "");
+    run_ok("access revoke app reader ODD", "");
     coffer(&node, "access apply --yes -", &policy).succeeded();
-    assert_eq!(ok("access export", ""), policy);
-    ok("config rm ODD", "");
-    assert!(ok("audit --object ODD --call Configs/Remove", "").contains("Prod/a@b/"));
+    assert_eq!(run_ok("access export", ""), policy);
+    run_ok("config rm ODD", "");
+    assert!(run_ok("audit --object ODD --call Configs/Remove", "").contains("Prod/a@b/"));
     daemon.stop();
 }
 
@@ -143,8 +143,8 @@ fn exec_prefix_sets_only_safe_and_distinct_variables() {
         ("d-", "E=d-e"),
     ] {
         let run = exec(prefix);
-        let set = run.stdout.lines().filter(|line| !line.starts_with("COFFER_"));
-        assert!(set.eq(expected.split(' ')), "{run:?}");
+        let variables = run.stdout.lines().filter(|line| !line.starts_with("COFFER_"));
+        assert!(variables.eq(expected.split(' ')), "{run:?}");
     }
     for (prefix, error) in [
         ("p/s", "no readable secret"),
@@ -199,17 +199,17 @@ fn worker_receives_a_task_with_many_long_paths() {
     let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
-    let long = vec!["a".repeat(255); 4].join("/");
+    let long_path = vec!["a".repeat(255); 4].join("/");
     let file = manager.scratch().path("env");
-    manager.secret(&long, b"x");
-    manager.coffer(&["audit", "--object", &long, "--log", "changes"]).succeeded();
-    let variables = (0..20).map(|at| format!("V{at}={}", "v".repeat(50_000)));
+    manager.secret(&long_path, b"x");
+    manager.coffer(&["audit", "--object", &long_path, "--log", "changes"]).succeeded();
+    let variables = (0..20).map(|i| format!("V{i}={}", "v".repeat(50_000)));
     std::fs::write(&file, Vec::from_iter(variables).join("\n")).unwrap();
-    let large = ["b", "c", "d", "e"].map(|name| {
+    let large_grants = ["b", "c", "d", "e"].map(|name| {
         manager.secret(name, &vec![1; 510_000]);
         format!("--secret={name}")
     });
-    let grants = (0..990).map(|at| format!("--secret=source={long},target={at:0250}")).chain(large);
+    let grants = (0..990).map(|i| format!("--secret=source={long_path},target={i:0250}")).chain(large_grants);
     let line = format!(
         "service create -d --name web --constraint node.role==worker --env-file {} {} -- echo started",
         file.display(),

@@ -50,8 +50,8 @@ fn reused_name_is_undeleted_and_purged_through_a_follower() {
     as_root(node, "secret undelete db");
     assert_eq!(as_root(node, "secret read db"), "3");
     refused(node.coffer(&["secret", "undelete", &first]), "already exists");
-    let purged = node.coffer(&words("secret rm --purge db"));
-    assert!(purged.code == Some(0) && purged.stderr.contains("can still be"), "{purged:?}");
+    let purge = node.coffer(&words("secret rm --purge db"));
+    assert!(purge.code == Some(0) && purge.stderr.contains("can still be"), "{purge:?}");
     as_root(node, &format!("secret undelete {first}"));
     assert_eq!(as_root(node, "secret read db"), "1");
     refused(node.coffer(&["secret", "rm", "--purge", &first[..8]]), "a full ID");
@@ -65,10 +65,10 @@ fn reused_name_is_undeleted_and_purged_through_a_follower() {
 fn prefix_undeletes_several_batches_and_reports_taken_names() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let folder = node.scratch().path("values");
-    fs::create_dir(&folder).unwrap();
-    (0..260).for_each(|at| fs::write(folder.join(format!("shop-{at}")), "old").unwrap());
-    let ids = as_root(&node, &format!("secret create --from-dir {}", folder.display()));
+    let dir = node.scratch().path("values");
+    fs::create_dir(&dir).unwrap();
+    (0..260).for_each(|i| fs::write(dir.join(format!("shop-{i}")), "old").unwrap());
+    let ids = as_root(&node, &format!("secret create --from-dir {}", dir.display()));
     node.secret("other", b"old");
     as_root(&node, &format!("secret rm other {ids}"));
     node.secret("shop-0", b"new");

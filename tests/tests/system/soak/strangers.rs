@@ -39,17 +39,17 @@ struct RoundStats {
 }
 
 fn used() -> Duration {
-    let used = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(used.tv_sec.try_into().unwrap(), used.tv_nsec.try_into().unwrap())
+    let cpu_time = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(cpu_time.tv_sec.try_into().unwrap(), cpu_time.tv_nsec.try_into().unwrap())
 }
 
 /// Throttles this thread, including all its tasks, to half a core.
 async fn held_to_half_a_core() {
     let start = Instant::now();
-    let first = used();
+    let initial_cpu = used();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        thread::sleep(((used() - first) * 2).saturating_sub(start.elapsed()));
+        thread::sleep(((used() - initial_cpu) * 2).saturating_sub(start.elapsed()));
     }
 }
 
@@ -58,24 +58,24 @@ struct StopThreads<'a>([&'a AtomicBool; 2]);
 
 impl Drop for StopThreads<'_> {
     fn drop(&mut self) {
-        let [is_wanted, is_over] = self.0;
+        let [should_attack, is_over] = self.0;
         is_over.store(true, Ordering::Relaxed);
-        is_wanted.store(false, Ordering::Relaxed);
+        should_attack.store(false, Ordering::Relaxed);
     }
 }
 
-/// Attacks the managers whenever `is_wanted` is set, until `is_over` is set.
-fn attack_all(ports: [SocketAddr; 3], is_wanted: &AtomicBool, is_over: &AtomicBool) {
+/// Attacks the managers whenever `should_attack` is set, until `is_over` is set.
+fn attack_all(ports: [SocketAddr; 3], should_attack: &AtomicBool, is_over: &AtomicBool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     while !is_over.load(Ordering::Relaxed) {
         thread::sleep(POLL_INTERVAL);
         LocalSet::new().block_on(&runtime, async {
             let mut attacks = JoinSet::new();
-            if is_wanted.load(Ordering::Relaxed) {
+            if should_attack.load(Ordering::Relaxed) {
                 attacks.spawn_local(held_to_half_a_core());
                 drop(ports.map(|port| attacks.spawn_local(attack(port))));
             }
-            while is_wanted.load(Ordering::Relaxed) {
+            while should_attack.load(Ordering::Relaxed) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
@@ -90,18 +90,18 @@ fn memory_kib(daemon: &Daemon) -> u64 {
 
 /// Freezes the leader, and returns how long it takes to elect another.
 fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
-    let first = leader(&nodes.each_ref());
-    let others = [(first + 1) % 3, (first + 2) % 3];
-    let own = coffer_tests::cluster::id(&nodes[first]);
+    let old_leader = leader(&nodes.each_ref());
+    let others = [(old_leader + 1) % 3, (old_leader + 2) % 3];
+    let old_leader_id = coffer_tests::cluster::id(&nodes[old_leader]);
     let start = Instant::now();
-    daemons[first].signal(Signal::STOP);
-    let took = wait_for("another leader", || {
-        let mut leaders = others.iter().filter_map(|at| status(&nodes[*at]));
-        let is_new = |status| !["", own.as_str()].contains(&text(&status, "LeaderID").as_str());
+    daemons[old_leader].signal(Signal::STOP);
+    let elapsed = wait_for("another leader", || {
+        let mut leaders = others.iter().filter_map(|index| status(&nodes[*index]));
+        let is_new = |status| !["", old_leader_id.as_str()].contains(&text(&status, "LeaderID").as_str());
         leaders.any(is_new).then(|| start.elapsed())
     });
-    daemons[first].signal(Signal::CONT);
-    took
+    daemons[old_leader].signal(Signal::CONT);
+    elapsed
 }
 
 impl RoundStats {
@@ -117,24 +117,24 @@ impl RoundStats {
 fn regression([baseline, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
     // On a busy machine, elections are slow even without an attack.
     let election = ELECTION.max(baseline.election() * 2);
-    let too_much = [
+    let checks = [
         ("rotation throughput", attacked.rotations * 2 < baseline.rotations),
         ("election time", attacked.election() > election),
         ("memory", attacked.memory_kib > baseline.memory_kib + MORE_KIB),
     ];
-    too_much.into_iter().find_map(|(what, is_lost)| is_lost.then_some(what))
+    checks.into_iter().find_map(|(metric, is_degraded)| is_degraded.then_some(metric))
 }
 
 /// Runs one round, which measures secret rotations for a while and then times a leader election.
-fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64) {
+fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], write_count: &AtomicU64) {
     let start = Instant::now();
-    let before = done.load(Ordering::Relaxed);
+    let before = write_count.load(Ordering::Relaxed);
     while start.elapsed() < TURN {
         thread::sleep(TURN / 20);
-        let most = daemons.iter().map(memory_kib).max().unwrap_or_default();
-        stats.memory_kib = stats.memory_kib.max(most);
+        let peak_kib = daemons.iter().map(memory_kib).max().unwrap_or_default();
+        stats.memory_kib = stats.memory_kib.max(peak_kib);
     }
-    stats.rotations += done.load(Ordering::Relaxed) - before;
+    stats.rotations += write_count.load(Ordering::Relaxed) - before;
     stats.elections.push(elect(nodes, daemons));
     // Wait for the old leader to rejoin, or its recovery would skew the next round.
     leader(&nodes.each_ref());
@@ -150,30 +150,30 @@ fn rotations_and_elections_continue_under_attack() {
     let daemons = form(&nodes);
     (0..WRITERS).for_each(|writer| super::create(&nodes[0], "Secrets", writer));
     let is_over = AtomicBool::new(false);
-    let is_wanted = AtomicBool::new(false);
-    let done = AtomicU64::new(0);
+    let should_attack = AtomicBool::new(false);
+    let write_count = AtomicU64::new(0);
     let start = Instant::now();
     let length = super::length();
     let mut stats = [RoundStats::default(), RoundStats::default()];
     let ports = nodes.each_ref().map(port);
     thread::scope(|scope| {
-        let _ends = StopThreads([&is_wanted, &is_over]);
-        scope.spawn(|| attack_all(ports, &is_wanted, &is_over));
+        let _stop_guard = StopThreads([&should_attack, &is_over]);
+        scope.spawn(|| attack_all(ports, &should_attack, &is_over));
         for writer in 0..WRITERS {
             let node = &nodes[writer % 3];
             let is_over = &is_over;
-            let done = &done;
-            scope.spawn(move || super::write(node, "Secrets", writer, is_over, done));
+            let write_count = &write_count;
+            scope.spawn(move || super::write(node, "Secrets", writer, is_over, write_count));
         }
         for count in 0.. {
-            let is_long = length == super::SHORT || start.elapsed() >= length;
-            let is_clear = regression(&stats).is_none() || count >= TURNS_MAX;
-            if count >= TURNS_MIN && count % 2 == 0 && is_long && is_clear {
+            let is_long_enough = length == super::SHORT || start.elapsed() >= length;
+            let is_conclusive = regression(&stats).is_none() || count >= TURNS_MAX;
+            if count >= TURNS_MIN && count % 2 == 0 && is_long_enough && is_conclusive {
                 break;
             }
             let is_attacked = count % 2 == 1;
-            is_wanted.store(is_attacked, Ordering::Relaxed);
-            turn(&mut stats[usize::from(is_attacked)], &nodes, &daemons, &done);
+            should_attack.store(is_attacked, Ordering::Relaxed);
+            turn(&mut stats[usize::from(is_attacked)], &nodes, &daemons, &write_count);
         }
     });
     let [baseline, attacked] = &stats;

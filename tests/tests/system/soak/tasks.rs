@@ -23,11 +23,11 @@ struct ResourceUsage {
 
 impl ResourceUsage {
     fn by(daemon: &Daemon<'_>) -> Self {
-        let folder = format!("/proc/{}", daemon.pid());
-        let status = fs::read_to_string(format!("{folder}/status")).unwrap();
+        let proc_dir = format!("/proc/{}", daemon.pid());
+        let status = fs::read_to_string(format!("{proc_dir}/status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap();
-        let descriptors = fs::read_dir(format!("{folder}/fd")).unwrap().count();
+        let descriptors = fs::read_dir(format!("{proc_dir}/fd")).unwrap().count();
         Self { bytes: kib << 10, descriptors: descriptors.try_into().unwrap() }
     }
 }
@@ -45,8 +45,8 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     node.secret("pw", b"value-0");
     let script = "while :; do read now < /run/secrets/pw; sleep 10; done";
     let replicas = count.to_string();
-    let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--replicas"];
-    node.coffer(&[&create[..], &[&replicas, "--", "sh", "-c", script]].concat()).assert_ok();
+    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--replicas"];
+    node.coffer(&[&create_args[..], &[&replicas, "--", "sh", "-c", script]].concat()).assert_ok();
     let fewer = (count - count.div_ceil(20)).to_string();
     let scale = |replicas: &str| {
         node.coffer(&["service", "scale", "-d", &format!("web={replicas}")]).assert_ok();
@@ -57,29 +57,29 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     scale(&replicas);
     let start = Instant::now();
     let length = super::length();
-    let mut held = Vec::new();
+    let mut samples = Vec::new();
     // The comparison needs at least three rounds.
-    while start.elapsed() < length || held.len() < 3 {
-        let value = format!("value-{}", held.len() + 1);
+    while start.elapsed() < length || samples.len() < 3 {
+        let value = format!("value-{}", samples.len() + 1);
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         scale(&fewer);
         scale(&replicas);
-        held.push(ResourceUsage::by(&daemon));
+        samples.push(ResourceUsage::by(&daemon));
     }
     // The first third is warm-up. The minimum of the last third must not exceed the maximum of the
     // middle third.
-    let third = held.len() / 3;
-    let middle = &held[third..2 * third];
-    let end = &held[2 * third..];
-    let most =
-        |of: fn(&ResourceUsage) -> u64| middle.iter().map(of).max().expect("there are rounds");
-    let least = |of: fn(&ResourceUsage) -> u64| end.iter().map(of).min().expect("there are rounds");
-    let before = most(|held| held.bytes);
-    let after = least(|held| held.bytes);
-    println!("{count} tasks, {} rounds: {:?}, then {:?}", held.len(), held[0], held.last());
+    let third = samples.len() / 3;
+    let middle_third = &samples[third..2 * third];
+    let last_third = &samples[2 * third..];
+    let max_of =
+        |metric: fn(&ResourceUsage) -> u64| middle_third.iter().map(metric).max().expect("there are rounds");
+    let min_of = |metric: fn(&ResourceUsage) -> u64| last_third.iter().map(metric).min().expect("there are rounds");
+    let before = max_of(|usage| usage.bytes);
+    let after = min_of(|usage| usage.bytes);
+    println!("{count} tasks, {} rounds: {:?}, then {:?}", samples.len(), samples[0], samples.last());
     assert!(after <= before + before / 10 + SLACK_BYTES, "{before} bytes became {after}");
-    let before = most(|held| held.descriptors);
-    let after = least(|held| held.descriptors);
+    let before = max_of(|usage| usage.descriptors);
+    let after = min_of(|usage| usage.descriptors);
     assert!(after <= before + SLACK_DESCRIPTORS, "{before} descriptors became {after}");
     daemon.stop();
     node.assert_nothing_runs();

@@ -21,8 +21,8 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     assert_eq!(refused.code, Some(1));
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
     // Services also count toward the budget.
-    let long = format!("A={}", "v".repeat(60_000));
-    let refused = node.coffer(&["service", "create", "-d", "-e", &long, "--", "true"]);
+    let long_variable = format!("A={}", "v".repeat(60_000));
+    let refused = node.coffer(&["service", "create", "-d", "-e", &long_variable, "--", "true"]);
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
     // Labels on any kind of object also count toward the budget.
     let label = format!("a={}", "v".repeat(60_000));
@@ -46,14 +46,14 @@ fn memory_budget_rejects_writes_but_allows_reads() {
 fn nearly_full_disk_rejects_writes_until_space_is_freed() {
     needs::root();
     let node = Node::for_test();
-    let state = node.state_dir();
-    fs::create_dir_all(&state).unwrap();
+    let state_dir = node.state_dir();
+    fs::create_dir_all(&state_dir).unwrap();
     let mount = |args: &[&str]| Command::new("mount").args(args).status().unwrap().success();
-    let path = state.to_str().unwrap();
+    let path = state_dir.to_str().unwrap();
     assert!(mount(&["-t", "tmpfs", "-o", "size=300m,mode=700", "tmpfs", path]));
     let daemon = node.start_cluster();
     node.secret("before", b"v");
-    let ballast = state.join("ballast");
+    let ballast = state_dir.join("ballast");
     fs::write(&ballast, vec![1_u8; 180 << 20]).unwrap();
     let mut count = 0;
     wait_until("writes are refused", || {
@@ -67,7 +67,7 @@ fn nearly_full_disk_rejects_writes_until_space_is_freed() {
     wait_until("writes succeed again", || {
         node.coffer_reading(&["secret", "create", "after", "-"], b"v").code == Some(0)
     });
-    let ended = daemon.stop_with(Signal::TERM);
-    assert!(ended.status.success(), "{}", ended.log);
+    let exit = daemon.stop_with(Signal::TERM);
+    assert!(exit.status.success(), "{}", exit.log);
     assert!(Command::new("umount").arg(path).status().unwrap().success());
 }

@@ -12,12 +12,12 @@ use super::{audit, versions_of};
 fn data_key_rotation_survives_a_kill() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let folder = node.scratch().path("many");
-    fs::create_dir(&folder).unwrap();
+    let dir = node.scratch().path("many");
+    fs::create_dir(&dir).unwrap();
     for count in 0..2_000 {
-        fs::write(folder.join(format!("s{count}")), vec![b'v'; 1_000]).unwrap();
+        fs::write(dir.join(format!("s{count}")), vec![b'v'; 1_000]).unwrap();
     }
-    node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).assert_ok();
+    node.coffer(&["secret", "create", "--from-dir", dir.to_str().unwrap()]).assert_ok();
     node.secret("db", b"kept");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
@@ -26,8 +26,8 @@ fn data_key_rotation_survives_a_kill() {
 
     let daemon = node.start();
     wait_until("only the new key is left", || {
-        let now = fs::read(&keyring).unwrap();
-        now != before && now.len() == before.len()
+        let current = fs::read(&keyring).unwrap();
+        current != before && current.len() == before.len()
     });
     assert_eq!(versions_of(&node, "db").len(), 1);
     node.service("web", &["db"], "cat /run/secrets/db; echo; sleep 100");
@@ -76,7 +76,7 @@ fn daemon_exits_cleanly_with_an_open_event_watcher() {
     wait_until("the watch is audited", || {
         audit(&node).iter().any(|record| record.to_string().contains("Events/Watch"))
     });
-    let ended = daemon.stop_with(Signal::TERM);
-    assert_eq!(ended.status.code(), Some(0), "{}", ended.log);
+    let exit = daemon.stop_with(Signal::TERM);
+    assert_eq!(exit.status.code(), Some(0), "{}", exit.log);
     follower.wait().unwrap();
 }

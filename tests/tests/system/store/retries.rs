@@ -15,14 +15,14 @@ use super::{pair, versions_of};
 const CONCURRENCY: usize = 5;
 
 fn rotation(request: u8, value: &[u8]) -> Vec<u8> {
-    let one = NewVersion { reference: "db".to_owned(), value: value.to_vec(), expected: 0 };
+    let version = NewVersion { reference: "db".to_owned(), value: value.to_vec(), expected: 0 };
     let request_id = vec![request; 16];
-    RotateSecretsRequest { versions: vec![one], request_id, ..Default::default() }.encode_to_vec()
+    RotateSecretsRequest { versions: vec![version], request_id, ..Default::default() }.encode_to_vec()
 }
 
 fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {
-    let answer = wire.call("/coffer.v1.Secrets/Rotate", rotation(request, value));
-    RotateSecretsResponse::decode(&answer.expect("the rotation succeeds")[..]).unwrap().numbers
+    let response = wire.call("/coffer.v1.Secrets/Rotate", rotation(request, value));
+    RotateSecretsResponse::decode(&response.expect("the rotation succeeds")[..]).unwrap().numbers
 }
 
 #[test]
@@ -52,13 +52,13 @@ fn concurrent_rotations_all_succeed() {
     node.secret("db", b"one");
     for round in 0..4 {
         let mut numbers: Vec<u32> = std::thread::scope(|scope| {
-            let all = (0..CONCURRENCY).map(|one| {
-                let request = u8::try_from(1 + round * CONCURRENCY + one).unwrap();
+            let handles = (0..CONCURRENCY).map(|i| {
+                let request = u8::try_from(1 + round * CONCURRENCY + i).unwrap();
                 let node = &node;
                 scope.spawn(move || rotate(&Wire::of(node), request, b"next"))
             });
-            let all: Vec<_> = all.collect();
-            all.into_iter().flat_map(|one| one.join().unwrap()).collect()
+            let handles: Vec<_> = handles.collect();
+            handles.into_iter().flat_map(|handle| handle.join().unwrap()).collect()
         });
         numbers.sort_unstable();
         let first = u32::try_from(2 + round * CONCURRENCY).unwrap();
@@ -80,8 +80,8 @@ fn concurrent_calls_do_not_hang_a_multithreaded_manager() {
             let values = vec![NewValue { spec: Some(spec), value: vec![1], version_limit: 0 }];
             let request = CreateSecretsRequest { values, request_id: Vec::new() };
             let path = "/coffer.v1.Secrets/Create";
-            let answer = wire.call_within(Duration::from_mins(1), path, request.encode_to_vec());
-            answer.expect("the manager does not hang").expect("the secret is created");
+            let response = wire.call_within(Duration::from_mins(1), path, request.encode_to_vec());
+            response.expect("the manager does not hang").expect("the secret is created");
         }
     };
     std::thread::scope(|scope| {

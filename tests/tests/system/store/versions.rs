@@ -27,13 +27,13 @@ fn version_lifecycle_survives_a_kill() {
     let activated = [pair("3", "blue,current"), pair("2", "previous"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), activated);
     node.coffer(&["secret", "rollback", "db"]).assert_ok();
-    let back = [pair("3", "blue,previous"), pair("2", "current"), pair("1", "")];
-    assert_eq!(versions_of(&node, "db"), back);
+    let rolled_back = [pair("3", "blue,previous"), pair("2", "current"), pair("1", "")];
+    assert_eq!(versions_of(&node, "db"), rolled_back);
     node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).refused_by_daemon(
         "version 2 of secret 'db' is the current version: activate another version first",
     );
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
-    assert_eq!(versions_of(&node, "db"), back[..2]);
+    assert_eq!(versions_of(&node, "db"), rolled_back[..2]);
     daemon.stop();
 }
 
@@ -46,10 +46,10 @@ fn unchanged_value_creates_no_version_unless_forced() {
     let rotate = |args: &[&str], value: &[u8]| {
         node.coffer_reading(&[&["secret", "rotate"], args].concat(), value).word()
     };
-    let same = "a already has this value: nothing was changed";
-    assert_eq!(rotate(&["a", "-"], b"one"), same);
-    let other = format!("b={}", node.scratch().file("other", b"two").display());
-    assert_eq!(rotate(&["a=-", &other], b"one"), format!("{same}\nb version 2"));
+    let unchanged = "a already has this value: nothing was changed";
+    assert_eq!(rotate(&["a", "-"], b"one"), unchanged);
+    let b_assignment = format!("b={}", node.scratch().file("other", b"two").display());
+    assert_eq!(rotate(&["a=-", &b_assignment], b"one"), format!("{unchanged}\nb version 2"));
     assert_eq!(versions_of(&node, "a"), [pair("1", "current")]);
     assert_eq!(rotate(&["--force", "a", "-"], b"one"), "a version 2");
     assert_eq!(versions_of(&node, "a"), [pair("2", "current"), pair("1", "previous")]);
@@ -75,8 +75,8 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
     for round in 2..6 {
         std::fs::write(&user, format!("u{round}")).unwrap();
         std::fs::write(&pass, format!("p{round}")).unwrap();
-        let both = [format!("user={}", user.display()), format!("pass={}", pass.display())];
-        node.coffer(&["secret", "rotate", &both[0], &both[1]]).assert_ok();
+        let assignments = [format!("user={}", user.display()), format!("pass={}", pass.display())];
+        node.coffer(&["secret", "rotate", &assignments[0], &assignments[1]]).assert_ok();
         node.logs_with("web", &format!("u{round}/p{round}"));
         // The task has switched, and holds only the new versions.
         let newest = format!("{round} web 1");
@@ -90,8 +90,8 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
     }
     // No task holds the older versions, so they can be destroyed.
     node.coffer(&["secret", "destroy", "-y", "--version", "4", "user"]).assert_ok();
-    let (seen, _) = node.logs_with("web", "u5/p5");
-    for line in seen.lines() {
+    let (logs, _) = node.logs_with("web", "u5/p5");
+    for line in logs.lines() {
         let (user, pass) = line.rsplit_once('u').unwrap().1.split_once("/p").unwrap();
         assert_eq!(user, pass, "one new and one old in {line}");
     }
@@ -115,14 +115,14 @@ fn held_version_can_only_be_destroyed_by_force() {
         node.logs_with(name, "ready");
     }
     assert_eq!(holders_of(&node, "db"), ["3  0", "2 two 1", "1 one 1"]);
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).assert_ok();
-    assert_eq!(listed, "2: two (1); 1: one (1)\n");
+    let listing = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).assert_ok();
+    assert_eq!(listing, "2: two (1); 1: one (1)\n");
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"])
         .refused_by_daemon("version 1 of secret 'db' is granted to a service by number or label");
     // Stopping tasks outlive their service, and keep holding their versions.
     node.coffer(&["service", "rm", "one", "two"]).assert_ok();
-    let destroy = |sure: &str, version: &str| {
-        node.coffer(&["secret", "destroy", sure, "--version", version, "db"])
+    let destroy = |confirm_flag: &str, version: &str| {
+        node.coffer(&["secret", "destroy", confirm_flag, "--version", version, "db"])
     };
     destroy("-y", "1").refused_by_daemon(&format!(
         "version 1 of secret 'db' is held by 1 task: {} (1). Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
@@ -167,20 +167,20 @@ fn superseded_version_is_destroyable_once_reported_unused() {
 fn batch_create_is_atomic() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let folder = node.scratch().path("many");
-    std::fs::create_dir(&folder).unwrap();
+    let dir = node.scratch().path("many");
+    std::fs::create_dir(&dir).unwrap();
     for count in 0..300 {
-        std::fs::write(folder.join(format!("s{count}")), format!("value {count}")).unwrap();
+        std::fs::write(dir.join(format!("s{count}")), format!("value {count}")).unwrap();
     }
-    let from = folder.to_str().unwrap();
-    assert_eq!(lines(&node, &["secret", "create", "--from-dir", from]).len(), 300);
+    let dir_arg = dir.to_str().unwrap();
+    assert_eq!(lines(&node, &["secret", "create", "--from-dir", dir_arg]).len(), 300);
     assert_eq!(lines(&node, &["secret", "ls", "-q"]).len(), 300);
-    std::fs::write(folder.join("new"), "value").unwrap();
-    let refused = node.coffer(&["secret", "create", "--from-dir", from]);
+    std::fs::write(dir.join("new"), "value").unwrap();
+    let refused = node.coffer(&["secret", "create", "--from-dir", dir_arg]);
     assert!(refused.stderr.contains("already exists"), "{refused:?}");
     assert_eq!(lines(&node, &["secret", "ls", "-q"]).len(), 300);
-    let wanted = lines(&node, &["secret", "ls", "-q", "-f", "name=S29"]);
-    assert_eq!(wanted.len(), 11, "s29 and s290 to s299");
+    let matching = lines(&node, &["secret", "ls", "-q", "-f", "name=S29"]);
+    assert_eq!(matching.len(), 11, "s29 and s290 to s299");
     daemon.stop();
 }
 
@@ -204,15 +204,15 @@ fn events_are_replayed_from_an_index() {
     node.secret("db", b"one");
     node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
     node.coffer(&["secret", "rm", "db"]).assert_ok();
-    let mut seen = vec![];
+    let mut actions = vec![];
     wait_until("all three events are listed", || {
         let output =
             lines(&node, &["events", "--since", "0", "--no-follow", "--filter", "type=secret"]);
-        seen = output.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
+        actions = output.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
         assert!(output.iter().all(|line| line.ends_with("(by=root, name=db)")), "{output:?}");
-        seen.len() == 3
+        actions.len() == 3
     });
-    assert_eq!(seen, ["create", "update", "remove"]);
+    assert_eq!(actions, ["create", "update", "remove"]);
     daemon.stop();
 }
 

@@ -74,21 +74,21 @@ impl Site<'_> {
     }
 
     fn create_service(&self, flags: &str, script: &str, args: &str) {
-        let create = format!(
+        let create_command = format!(
             "service create -d --constraint node.role==worker --workdir {MOUNT_POINT} \
              {flags} -- sh -c"
         );
-        let words = create.split_whitespace().chain([script]).chain(args.split_whitespace());
+        let words = create_command.split_whitespace().chain([script]).chain(args.split_whitespace());
         self.managers[0].coffer(&words.collect::<Vec<_>>()).succeeded();
     }
 
     fn set_up(&self, database: &Database) {
         let kind = database.kind;
         let users = database.users();
-        let turns = if users.len() == 2 { "--rotate-users app_a,app_b" } else { "" };
+        let users_flag = if users.len() == 2 { "--rotate-users app_a,app_b" } else { "" };
         self.managers[0].secret(&format!("{kind}-admin"), ADMIN_PASSWORD.as_bytes());
         self.coffer(&format!(
-            "secret create {kind} --generate --rotate-every 1h --rotate-job {kind}-job {turns}"
+            "secret create {kind} --generate --rotate-every 1h --rotate-job {kind}-job {users_flag}"
         ));
         let flags = format!(
             "--name {kind}-job --mode replicated-job --restart-condition none -e {} \
@@ -106,7 +106,7 @@ impl Site<'_> {
             KINDS.join(" --secret ")
         );
         let servers: Vec<_> =
-            self.databases.iter().map(|one| [one.kind, &one.host].join(":")).collect();
+            self.databases.iter().map(|database| [database.kind, &database.host].join(":")).collect();
         self.create_service(&flags, CLIENT, &format!("{PORT} {}", servers.join(" ")));
         self.clients.extend((1..=replicas).map(|slot| format!("{name}.{slot}")));
         self.wait_for_logins();
@@ -124,16 +124,16 @@ impl Site<'_> {
         let log =
             fs::read_to_string(self.shared.path(&format!("{client}.log"))).unwrap_or_default();
         let lines = log.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-        let checked = |line: &str| {
+        let check_line = |line: &str| {
             assert!(!line.starts_with("failed") && !is_refusal(line), "{client}: {line}");
             line.to_owned()
         };
-        lines.map(checked).collect()
+        lines.map(check_line).collect()
     }
 
     /// Waits until each client has finished its attempt, and then tried every database again.
     fn wait_for_logins(&self) {
-        let counts: Vec<_> = self.clients.iter().map(|one| self.attempts(one).len()).collect();
+        let counts: Vec<_> = self.clients.iter().map(|client| self.attempts(client).len()).collect();
         for (client, before) in self.clients.iter().zip(counts) {
             wait_until("the client logs in", || self.attempts(client).len() > before + KINDS.len());
         }
@@ -141,10 +141,10 @@ impl Site<'_> {
 
     #[track_caller]
     fn wait_for_step(&self, step: &str, rounds: usize) {
-        let inspect = ["secret", "inspect", "--format", "{{.Rotation.Step}} {{.Rotation.Rounds}}"];
+        let inspect_args = ["secret", "inspect", "--format", "{{.Rotation.Step}} {{.Rotation.Rounds}}"];
         let expected = format!("{step} {rounds}\n").repeat(KINDS.len());
         wait_until(&format!("every schedule is {step} after {rounds} rounds"), || {
-            self.managers[0].coffer(&[&inspect[..], &KINDS].concat()).stdout == expected
+            self.managers[0].coffer(&[&inspect_args[..], &KINDS].concat()).stdout == expected
         });
     }
 
@@ -153,15 +153,15 @@ impl Site<'_> {
     fn wait_at(&self, gate: &str) -> [PathBuf; 3] {
         let files = KINDS.map(|kind| self.shared.path(&format!("{kind}.{gate}")));
         wait_until(&format!("every job is at the gate {gate} its recipe"), || {
-            files.iter().all(|file| fs::read(file).is_ok_and(|order| order.is_empty()))
+            files.iter().all(|file| fs::read(file).is_ok_and(|instruction| instruction.is_empty()))
         });
         files
     }
 
     #[track_caller]
-    fn order(&self, gate: &str, order: &str) {
+    fn order(&self, gate: &str, instruction: &str) {
         for file in self.wait_at(gate) {
-            fs::write(file, format!("{order}\n")).unwrap();
+            fs::write(file, format!("{instruction}\n")).unwrap();
         }
     }
 
@@ -184,11 +184,11 @@ impl Site<'_> {
 
     fn kill_leader(&mut self) {
         let mut managers: Vec<&Node> = self.managers.iter().collect();
-        let at = cluster::leader(&managers);
-        self.daemons.remove(at).kill();
-        let killed = managers.remove(at);
+        let leader = cluster::leader(&managers);
+        self.daemons.remove(leader).kill();
+        let killed = managers.remove(leader);
         cluster::leader(&managers);
-        self.daemons.insert(at, killed.start());
+        self.daemons.insert(leader, killed.start());
         cluster::wait_for_write(&self.managers[0]);
     }
 

@@ -36,7 +36,7 @@ fn expired_secret_is_listed_and_still_delivered() {
         assert_eq!(listed(&node, filter), names, "{filter}");
     }
     let table = as_root(&node, "secret ls");
-    assert!(["EXPIRES", "in 10 days", "expired "].iter().all(|it| table.contains(it)), "{table}");
+    assert!(["EXPIRES", "in 10 days", "expired "].iter().all(|text| table.contains(text)), "{table}");
     assert!(as_root(&node, "secret inspect --pretty far").contains("Maximum age:       90d"));
 
     assert_eq!(as_root(&node, "secret read old"), "still-valid");
@@ -95,8 +95,8 @@ fn expiry_survives_copy_rename_undelete_and_restart() {
     assert_eq!(expiry(&node, "copy", "Date"), deadline);
     assert_eq!(expiry(&node, "copy", "MaxAge"), "30d");
     let status = as_root(&node, "status --format json");
-    let named = ["copy on ", "moved on ", "key on "].map(|name| status.contains(name));
-    assert_eq!(named, [true, true, false], "{status}");
+    let is_mentioned = ["copy on ", "moved on ", "key on "].map(|name| status.contains(name));
+    assert_eq!(is_mentioned, [true, true, false], "{status}");
     daemon.stop();
 }
 
@@ -110,8 +110,8 @@ fn expiry_is_hidden_from_other_teams() {
         write(&node, &format!("secret create --expires {date} {name}"), "x").succeeded();
     }
     for line in ["status", "secret ls -f expires=soon"] {
-        let shown = ann.coffer(line).assert_ok();
-        assert!(shown.contains("shop-key") && !shown.contains("bank-"), "{shown}");
+        let output = ann.coffer(line).assert_ok();
+        assert!(output.contains("shop-key") && !output.contains("bank-"), "{output}");
     }
     refused(ann.coffer("secret update --expires never shop-key"), "may not");
     daemon.stop();

@@ -32,8 +32,8 @@ fn wait_for_audit(node: &Node, text: &str) {
 /// Creates the scheduled secret `db`, and a job that runs the script from `set_script`.
 fn schedule_with_job(node: &Node, flags: &str) {
     node.secret("script", b"true");
-    let create = "secret create db --generate --rotate-every 30d --rotate-job db-job";
-    as_root(node, &format!("{create} {flags}"));
+    let create_command = "secret create db --generate --rotate-every 30d --rotate-job db-job";
+    as_root(node, &format!("{create_command} {flags}"));
     let job = "service create --name db-job --mode replicated-job --restart-condition none \
         --secret script --secret source=db@standby,target=standby -- sh /run/secrets/script";
     run(node, job).succeeded();
@@ -50,11 +50,11 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
     let daemons = cluster::form(&nodes);
     let node = &nodes[1 - cluster::leader(&nodes.each_ref())];
     schedule_with_job(node, "--rotate-users a,b --rotate-length 40");
-    let listed = as_root(node, "secret ls");
-    assert!(["NEXT ROTATION", "never", "in 4 weeks"].iter().all(|one| listed.contains(one)));
+    let listing = as_root(node, "secret ls");
+    assert!(["NEXT ROTATION", "never", "in 4 weeks"].iter().all(|text| listing.contains(text)));
     assert!(!as_root(node, "secret ls script").contains("ROTATION"));
-    let typed = node.coffer_reading(&words("secret rotate db --field host -"), b"db.internal");
-    assert!(typed.code == Some(0) && typed.stderr.contains("has not set or tested"), "{typed:?}");
+    let manual_rotation = node.coffer_reading(&words("secret rotate db --field host -"), b"db.internal");
+    assert!(manual_rotation.code == Some(0) && manual_rotation.stderr.contains("has not set or tested"), "{manual_rotation:?}");
 
     let mut passwords = Vec::new();
     for (version, user) in [(3, "b"), (4, "a")] {
@@ -79,13 +79,13 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
     wait_for_audit(node, "rotation completed: v4 is current");
     assert!(as_root(node, "audit --format {{.Call}}").lines().any(|call| call == "rotation"));
 
-    let shown = ["audit --format json", "events --since 0 --no-follow", "secret inspect db"];
-    let shown = shown.map(|line| as_root(node, line)).concat();
+    let commands = ["audit --format json", "events --since 0 --no-follow", "secret inspect db"];
+    let output = commands.map(|line| as_root(node, line)).concat();
     for (node, daemon) in nodes.iter().zip(&daemons) {
-        let text = daemon.log() + &shown;
+        let text = daemon.log() + &output;
         assert!(!passwords.iter().any(|password| password.is_in(text.as_bytes())));
-        let (found, searched) = files_with(&passwords, &node.state_dir());
-        assert!(found.is_empty() && searched > 0, "{found:?}");
+        let (leaks, searched) = files_with(&passwords, &node.state_dir());
+        assert!(leaks.is_empty() && searched > 0, "{leaks:?}");
     }
 }
 
@@ -120,7 +120,7 @@ fn invalid_schedules_and_bypasses_change_nothing() {
         refused(run(&node, line), error);
     }
     as_root(&node, "secret update db --rotate-canary 2 --label-add a=b");
-    assert_eq!(["Every", "Length", "Canary"].map(|one| rotation(&node, one)), ["1d", "40", "2"]);
+    assert_eq!(["Every", "Length", "Canary"].map(|field| rotation(&node, field)), ["1d", "40", "2"]);
     as_root(&node, "secret update db --rotate-off");
     assert_eq!(
         as_root(&node, "secret rotate other db --generate"),
@@ -195,9 +195,9 @@ fn failed_canary_halts_the_schedule_for_an_operator() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("db", b"first");
-    let create = words("service create -d --name web --update-monitor 5m --secret db -- sh -c");
+    let create_args = words("service create -d --name web --update-monitor 5m --secret db -- sh -c");
     let script = "echo up; while grep -qx first /run/secrets/db; do sleep 0.1; done; exit 3";
-    node.coffer(&[&create[..], &[script]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     node.logs_with("web", "up");
     as_root(&node, "secret update db --rotate-every 1d --rotate-canary 1");
     refused(run(&node, ROUND), "the canary of version 2 failed");
@@ -217,8 +217,8 @@ fn schedule_needs_its_authors_rights_and_hides_names() {
     set_script(&node, "exit 3");
     refused(run(&node, ROUND), "db-job");
     for line in ["status", "secret inspect db"] {
-        let shown = pat.coffer(line).stdout;
-        assert!(shown.contains("may not read") && !shown.contains("db-job"), "{shown}");
+        let output = pat.coffer(line).stdout;
+        assert!(output.contains("may not read") && !output.contains("db-job"), "{output}");
     }
     for line in ["secret update db --rotate-every 1d", "secret rotate db --generate"] {
         refused(pat.coffer(line), "may not");

@@ -60,8 +60,8 @@ impl Host for Machine {
 
 /// Creates a service that has both labels, and waits until it has printed them.
 fn verifier(node: &Node, name: &str, flags: &str) {
-    let create = format!("service create -d --name {name} --update-monitor 100ms {BOTH} {flags}");
-    let args: Vec<_> = create.split(' ').chain(["--", "sh", "-c", SHOW]).collect();
+    let command = format!("service create -d --name {name} --update-monitor 100ms {BOTH} {flags}");
+    let args: Vec<_> = command.split(' ').chain(["--", "sh", "-c", SHOW]).collect();
     node.coffer(&args).assert_ok();
     node.logs_with(name, "has ");
 }
@@ -74,19 +74,19 @@ fn tasks_notice_when_current_and_standby_swap() {
     node.secret("key", b"one");
     verifier(&node, "live", "--secret-signal SIGHUP");
     verifier(&node, "restarted", "--secret-update restart");
-    let all_have = |pair| ["live", "restarted"].map(|name| node.logs_with(name, pair));
-    all_have("has one one");
+    let wait_for_pair = |pair| ["live", "restarted"].map(|name| node.logs_with(name, pair));
+    wait_for_pair("has one one");
     assert_eq!(node.ok("secret versions --format {{.Holders}} key"), "2\n");
     node.coffer_reading(&["secret", "rotate", "--activate=false", "key", "-"], b"two").assert_ok();
-    all_have("has one two");
+    wait_for_pair("has one two");
     assert_eq!(node.labels(), "2:pending,standby\n1:current\n");
     assert!(node.attempt("secret activate --canary 1 key@1").stderr.contains("not pending"));
     let activated = node.attempt("secret activate --canary 1 key");
     assert!(activated.stdout.contains("the canary passed; v2 is current"), "{activated:?}");
-    all_have("has two one");
+    wait_for_pair("has two one");
     assert_eq!(node.ok("secret read key@standby"), "one");
-    let back = node.attempt("secret rollback --wait key");
-    assert!(back.stdout.contains("held only as standby"), "{back:?}");
+    let rollback = node.attempt("secret rollback --wait key");
+    assert!(rollback.stdout.contains("held only as standby"), "{rollback:?}");
     node.ok("secret destroy -y --version 2 key");
     assert_eq!(node.labels(), "1:current,standby\n");
     daemon.stop();
@@ -116,7 +116,7 @@ fn round_waits_for_a_pinned_service_without_tasks() {
 fn round_waits_for_a_node_that_is_down() {
     let [manager, worker] = cluster::nodes();
     let daemon = manager.start_cluster();
-    let lost = worker.start();
+    let worker_daemon = worker.start();
     let id = cluster::add_worker(&worker, &manager);
     manager.ok(SCHEDULED);
     verifier(&manager, "web", &format!("--secret-signal SIGHUP --constraint node.id=={id}"));
@@ -126,14 +126,14 @@ fn round_waits_for_a_node_that_is_down() {
     manager.logs_with("web", &format!("has {} {}", read("key@2"), read("key@1")));
 
     // The task keeps both versions, but misses that they are swapped again.
-    lost.kill();
+    worker_daemon.kill();
     manager.ok("secret rollback key");
     manager.ok(START);
     manager.reaches("1/waiting/a task of web on ");
     assert!(manager.progress().contains("coffer node rm"));
-    let returned = worker.start();
+    let worker_daemon = worker.start();
     manager.reaches("2/idle");
-    returned.stop();
+    worker_daemon.stop();
     daemon.stop();
 }
 
@@ -146,8 +146,8 @@ fn round_waits_for_a_container_to_be_signaled() {
     node.ok(SCHEDULED);
     node.ok(&format!("volume create shop {BOTH}"));
     let mount = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
-    let run = ["run", "-d", "--network=none", "--name=web", "--label=coffer.on-rotation=SIGHUP"];
-    docker(&engine, &[&run[..], &[mount, "box:1", "sh", "-c", SHOW]].concat()).assert_ok();
+    let run_args = ["run", "-d", "--network=none", "--name=web", "--label=coffer.on-rotation=SIGHUP"];
+    docker(&engine, &[&run_args[..], &[mount, "box:1", "sh", "-c", SHOW]].concat()).assert_ok();
     wait_for_consumers(&node, "web key@1 signal\n");
     wait_until("the container handles signals", || {
         !docker(&engine, &["logs", "web"]).stdout.is_empty()
@@ -175,10 +175,10 @@ fn round_waits_for_a_unit_at_both_steps() {
     machine.run("apt-get install -y /media/coffer.deb && coffer cluster init");
     machine.ok(SCHEDULED);
     machine.ok(&format!("volume create shop {BOTH}"));
-    let loads = ["current", "standby"]
+    let credentials = ["current", "standby"]
         .map(|id| format!("-p LoadCredential={id}:/run/coffer/credentials.sock"));
     machine
-        .run(&format!("systemd-run --unit=shop -p Type=exec {} sleep infinity", loads.join(" ")));
+        .run(&format!("systemd-run --unit=shop -p Type=exec {} sleep infinity", credentials.join(" ")));
     let restart = || {
         wait_until("the volume is up to date", || {
             !machine.ok("secret inspect key").contains("volume shop on")

@@ -73,10 +73,10 @@ fn state_copied_to_another_tpm_stays_locked() {
     assert_fails(&copy.coffer(&["secret", "read", "password"]), "needs to be unlocked");
 
     // After a motherboard replacement, the operator enters the key once.
-    let stored = || fs::read(copy.state_dir().join("cluster/unlock-key.1")).unwrap();
-    let before = stored();
+    let read_copy = || fs::read(copy.state_dir().join("cluster/unlock-key.1")).unwrap();
+    let before = read_copy();
     copy.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
-    wait_until("the manager enrolls with the new TPM", || stored() != before);
+    wait_until("the manager enrolls with the new TPM", || read_copy() != before);
     daemon.kill();
     let _daemon = other.start_daemon(&copy);
     wait_for_secret(&copy);
@@ -118,20 +118,20 @@ fn one_reachable_tang_server_is_necessary_and_sufficient() {
     let mut first = Device::tang(&tools);
     let mut second = Device::tang(&tools);
     let servers = format!("{} {}", first.setting().1, second.setting().1);
-    let [before, after] = [(); 2].map(|()| {
+    let [first_start, second_start] = [(); 2].map(|()| {
         let mut command = first.cofferd(&node);
         command.env("COFFER_TANG_SERVERS", &servers);
         command
     });
     first.power_off();
     let unresponsive = TcpListener::bind(first.address()).unwrap();
-    let daemon = Daemon::start(&node, before);
+    let daemon = Daemon::start(&node, first_start);
     create_locked_cluster(&node);
     drop(unresponsive);
     daemon.kill();
 
     second.power_off();
-    let _daemon = Daemon::start(&node, after);
+    let _daemon = Daemon::start(&node, second_start);
     wait_for_status(&node, "Error communicating with");
     assert!(!is_serving(&node));
     // This server did not respond while the manager enrolled.
@@ -145,12 +145,12 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
     let tools = UnlockTools::for_test();
     let tpm = Device::tpm(&tools);
     let tang = Device::tang(&tools);
-    let twice = format!("COFFER_TANG_SERVERS='{0} {0}'", tang.setting().1);
-    for (device, setting) in [(&tpm, ""), (&tang, twice.as_str())] {
+    let two_servers = format!("COFFER_TANG_SERVERS='{0} {0}'", tang.setting().1);
+    for (device, setting) in [(&tpm, ""), (&tang, two_servers.as_str())] {
         let key = random_name() + &random_name();
         let strace = "strace --seccomp-bpf -fv -s 65536 -e trace=execve,openat";
-        let both = "sh -c './recipe encrypt | ./recipe decrypt'";
-        let run = device.run(&format!("printf {key} | {setting} {strace} {both}"));
+        let round_trip = "sh -c './recipe encrypt | ./recipe decrypt'";
+        let run = device.run(&format!("printf {key} | {setting} {strace} {round_trip}"));
         let is_traced = |line: &str| line.contains("openat") || line.contains("execve");
         let errors: Vec<_> = run.stderr.lines().filter(|line| !is_traced(line)).collect();
         assert_eq!(run.stdout, key, "{errors:#?}");
@@ -158,11 +158,11 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
         assert_eq!(Trace::of(key.as_bytes()).first_in(run.stderr.as_bytes()), None);
         for call in run.stderr.lines() {
             let has_private_jwk = call.contains(r#"\"d\":"#) || call.contains(r#"\"k\":"#);
-            let creates = call.contains("O_CREAT") || call.contains("O_TMPFILE");
+            let creates_file = call.contains("O_CREAT") || call.contains("O_TMPFILE");
             // systemd creates this empty marker when it first uses a TPM after a boot.
             let is_marker = call.contains("\"/run/systemd/tpm-rng-credited\"");
             let is_harmless = is_marker || call.contains("\"/dev/null\"");
-            assert!(!has_private_jwk && (!creates || is_harmless), "{call}");
+            assert!(!has_private_jwk && (!creates_file || is_harmless), "{call}");
         }
     }
 }

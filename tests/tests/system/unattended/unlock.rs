@@ -170,8 +170,8 @@ fn disk_keeps_its_copy_until_a_rotation_finishes() {
 fn broken_unlock_commands_warn_and_leak_nothing() {
     let [node] = &nodes("1s");
     let (daemon, key) = start_autolocked(node);
-    let copy = || fs::read(node.state_dir().join("cluster/unlock-key.1")).unwrap();
-    let before = copy();
+    let read_copy = || fs::read(node.state_dir().join("cluster/unlock-key.1")).unwrap();
+    let before = read_copy();
     let markers = markers(&key);
     let echo = |encoder, code| format!("exec >&2; printf 'bad input: '; {encoder}; exit {code}");
     for (script, reason) in [
@@ -189,13 +189,13 @@ fn broken_unlock_commands_warn_and_leak_nothing() {
         let status = wait_for_status(node, reason);
         assert!(status.contains("would stay locked"), "{status}");
         assert!(!markers[0].is_in(status.as_bytes()), "{script}");
-        assert_eq!(copy(), before, "{script}");
+        assert_eq!(read_copy(), before, "{script}");
     }
     // The periodic test replaces a copy that no longer works. A background process does not block
     // it.
     set_command(node, &format!("tail -f \"$0.hangs\" & {OTHER_CIPHER}"));
     wait_until_ready(node);
-    assert_ne!(copy(), before);
+    assert_ne!(read_copy(), before);
     daemon.kill();
     let daemon = node.start();
     wait_until_ready(node);
@@ -332,9 +332,9 @@ fn manual_unlock_works_regardless_of_unlock_command() {
     daemon.kill();
 
     // Without the command, only a manually entered key may unlock the disk.
-    let mut manual = node.cofferd();
-    manual.env_remove("COFFERD_UNLOCK_COMMAND");
-    let _daemon = Daemon::start(node, manual);
+    let mut command = node.cofferd();
+    command.env_remove("COFFERD_UNLOCK_COMMAND");
+    let _daemon = Daemon::start(node, command);
     type_key(node, &key);
     wait_for_copies(node, &[]);
     assert!(!wait_for_status(node, "Healthy").contains("stay locked"));
@@ -349,17 +349,17 @@ fn unlock_command_that_others_can_modify_is_not_run() {
         assert_eq!(Run::of(node.cofferd().args(args), b"").code, Some(125), "{args:?}");
     }
     let _daemon = start_autolocked(node);
-    let [link, folder, program] = ["unlock", "bin", "bin/real"].map(|at| node.scratch().path(at));
+    let [link, dir, program] = ["unlock", "bin", "bin/real"].map(|name| node.scratch().path(name));
     let chmod = |path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
     let wait_for_refusal = |path: &PathBuf| {
         wait_for_status(node, &format!("other users can modify {} ", path.display()));
     };
-    fs::create_dir(&folder).unwrap();
+    fs::create_dir(&dir).unwrap();
     fs::rename(&link, &program).unwrap();
     wait_for_status(node, "cannot be run: No such file");
     symlink(&program, &link).unwrap();
     let parent = node.scratch().folder().to_owned();
-    for (path, mode) in [(&program, 0o775), (&folder, 0o757), (&parent, 0o777)] {
+    for (path, mode) in [(&program, 0o775), (&dir, 0o757), (&parent, 0o777)] {
         chmod(path, mode);
         wait_for_refusal(path);
         chmod(path, 0o755);

@@ -29,15 +29,15 @@ fn warning_is_reported_once_across_a_leader_change() {
     });
 
     daemons.remove(first).kill();
-    let began = receiver.wait_for("warning.began", "manager-unreachable/");
-    assert_eq!(began.body["data"]["urgent"], true);
+    let warning = receiver.wait_for("warning.began", "manager-unreachable/");
+    assert_eq!(warning.body["data"]["urgent"], true);
     wait_for_write(follower);
     follower.coffer(&words("secret create shop --generate --max-age 1s")).succeeded();
     receiver.wait_for("warning.changed", "shop");
     follower.coffer(&words("secret rm blog shop")).succeeded();
     receiver.wait_for("warning.ended", "secrets-expired");
-    let began = receiver.attempts("warning.began", "secrets-expired");
-    assert_eq!(began.iter().map(|one| &one.id).collect::<BTreeSet<_>>().len(), 1, "{began:?}");
+    let attempts = receiver.attempts("warning.began", "secrets-expired");
+    assert_eq!(attempts.iter().map(|attempt| &attempt.id).collect::<BTreeSet<_>>().len(), 1, "{attempts:?}");
 
     daemons.remove(0).kill();
     receiver.wait_for("warning.began", "no-leader/");
@@ -63,10 +63,10 @@ fn hanging_receiver_blocks_nothing_and_loses_nothing() {
 
     receiver.respond_with(Some(200));
     let _daemon = node.start();
-    let delivered = receiver.wait_for("access.requested", &id);
-    assert_eq!(delivered.id, attempts()[0].id);
-    assert_eq!(delivered.body["data"]["reason"], "<!channel>");
-    assert!(delivered.body["text"].as_str().unwrap().contains("Reason: &lt;!channel&gt;"));
+    let delivery = receiver.wait_for("access.requested", &id);
+    assert_eq!(delivery.id, attempts()[0].id);
+    assert_eq!(delivery.body["data"]["reason"], "<!channel>");
+    assert!(delivery.body["text"].as_str().unwrap().contains("Reason: &lt;!channel&gt;"));
     wait_until("the queue is empty", || inspect(&node, "Queued") == "0\n");
 }
 
@@ -84,13 +84,13 @@ fn failed_rotation_is_reported_once_without_its_value() {
     node.coffer(&job).assert_ok();
     receiver.subscribe(&node);
     node.coffer(&words("secret update db --rotate-every 1s --rotate-job job")).succeeded();
-    let failed = receiver.wait_for("rotation.failed", "job");
-    assert_eq!(failed.body["data"]["secret"], "db");
+    let failure = receiver.wait_for("rotation.failed", "job");
+    assert_eq!(failure.body["data"]["secret"], "db");
     // The job is retried before the warning has lasted long enough to be sent.
-    let began = receiver.wait_for("warning.began", "rotation");
-    assert!(receiver.attempts("rotation.failed", "").iter().all(|one| one.id == failed.id));
+    let warning = receiver.wait_for("warning.began", "rotation");
+    assert!(receiver.attempts("rotation.failed", "").iter().all(|attempt| attempt.id == failure.id));
     let password = node.coffer(&["secret", "read", "db@pending"]).assert_ok();
-    assert!(!format!("{failed:?}{began:?}").contains(password.trim()));
+    assert!(!format!("{failure:?}{warning:?}").contains(password.trim()));
 }
 
 #[test]
@@ -105,20 +105,20 @@ fn webhook_needs_an_admin_and_hides_its_credentials() {
         refused(dana.coffer_reading(&format!("webhook {verb}"), url.as_bytes()), "whole cluster");
     }
     as_root(&node, "access grant dana admin *");
-    let mut shown = refused(node.coffer(&["webhook", "set", &url]), "not accepted as an argument");
+    let mut output = refused(node.coffer(&["webhook", "set", &url]), "not accepted as an argument");
     refused(dana.coffer_reading("webhook set -", b"http://10.0.0.1:80/"), "use https://");
     assert!(dana.coffer_reading("webhook set -", url.as_bytes()).assert_ok().contains("whsec_"));
     // The receiver's certificate is not trusted without --ca.
-    shown += &refused(dana.coffer("webhook test"), "certificate");
+    output += &refused(dana.coffer("webhook test"), "certificate");
 
-    shown += &receiver.subscribe(&node);
+    output += &receiver.subscribe(&node);
     receiver.respond_with(Some(307));
-    shown += &refused(dana.coffer("webhook test"), "status 307");
+    output += &refused(dana.coffer("webhook test"), "status 307");
     assert_eq!(receiver.attempts("test", "").len(), 1, "the redirect was followed");
-    shown.extend(["webhook inspect", "status", "audit"].map(|line| as_root(&node, line)));
-    assert!(shown.contains(&receiver.origin), "{shown}");
-    shown += &daemon.log();
-    assert!(!shown.contains(PATH) && !shown.contains(KEY), "{shown}");
+    output.extend(["webhook inspect", "status", "audit"].map(|line| as_root(&node, line)));
+    assert!(output.contains(&receiver.origin), "{output}");
+    output += &daemon.log();
+    assert!(!output.contains(PATH) && !output.contains(KEY), "{output}");
     dana.coffer("webhook rm").assert_ok();
     refused(dana.coffer("webhook test"), "no webhook is set");
 }
@@ -147,5 +147,5 @@ fn restore_keeps_the_webhook_but_not_its_queue() {
     as_root(&new, "webhook test");
     wait_until("the queue is empty", || inspect(&new, "Queued") == "0\n");
     let attempts = receiver.attempts("rotation.failed", "missing");
-    assert!(attempts.iter().all(|one| one.status == Some(503)), "{attempts:?}");
+    assert!(attempts.iter().all(|attempt| attempt.status == Some(503)), "{attempts:?}");
 }

@@ -104,7 +104,7 @@ impl<'a> Fleet<'a> {
         }
         wait_until("all managers are voters", || cluster::voters(first) == MANAGERS);
         let fleet = Self { members };
-        (0..nodes.len()).for_each(|at| fleet.wait_healthy(at));
+        (0..nodes.len()).for_each(|index| fleet.wait_healthy(index));
         fleet.rotate_data_key();
         fleet
     }
@@ -114,16 +114,16 @@ impl<'a> Fleet<'a> {
     }
 
     /// Returns whether the kernel reports `build` as the executable of a node's daemon.
-    pub fn runs(&self, at: usize, build: &Build) -> bool {
-        let pid = supervisor::daemon(self.members[at].node).pid;
+    pub fn runs(&self, index: usize, build: &Build) -> bool {
+        let pid = supervisor::daemon(self.members[index].node).pid;
         let running = fs::metadata(format!("/proc/{pid}/exe")).unwrap();
         running.ino() == fs::metadata(build.cofferd()).unwrap().ino()
     }
 
     /// Installs a build, sends `SIGHUP` as `systemctl reload` does, and waits for a healthy
     /// cluster.
-    pub fn reload(&mut self, at: usize, build: &'a Build) {
-        let member = &mut self.members[at];
+    pub fn reload(&mut self, index: usize, build: &'a Build) {
+        let member = &mut self.members[index];
         let start = Instant::now();
         let before = supervisor::daemon(member.node);
         build.install(member.node);
@@ -131,22 +131,22 @@ impl<'a> Fleet<'a> {
         member.build = build;
         member.reloads += 1;
         wait_until("the daemon exits", || !before.is_alive());
-        self.wait_healthy(at);
-        println!("node {at} is healthy with {build} after {:.1?}", start.elapsed());
+        self.wait_healthy(index);
+        println!("node {index} is healthy with {build} after {:.1?}", start.elapsed());
     }
 
     /// Waits until a node reports no problem, and the cluster lists it with the installed version.
-    fn wait_healthy(&self, at: usize) {
-        let Member { node, build, .. } = self.members[at];
+    fn wait_healthy(&self, index: usize) {
+        let Member { node, build, .. } = self.members[index];
         wait_until_none("problems in coffer status", || {
             let status = build.coffer(node, "status", "");
             (status.code != Some(0)).then_some(status).into_iter().collect()
         });
-        assert!(self.runs(at, build), "node {at} should run {build}");
+        assert!(self.runs(index, build), "node {index} should run {build}");
         let expected = format!("{}:Ready:{}", cluster::id(node), build.version);
         wait_until(&format!("node ls shows {expected}"), || {
-            let list = "node ls --format {{.ID}}:{{.Status}}:{{.EngineVersion}}";
-            build.coffer(self.members[0].node, list, "").stdout.lines().any(|line| line == expected)
+            let command = "node ls --format {{.ID}}:{{.Status}}:{{.EngineVersion}}";
+            build.coffer(self.members[0].node, command, "").stdout.lines().any(|line| line == expected)
         });
     }
 
@@ -171,16 +171,16 @@ impl<'a> Fleet<'a> {
     pub fn stall_follower(&self) {
         let managers = self.managers();
         let leader = cluster::leader(&managers);
-        let at = (leader + 1) % MANAGERS;
-        let down = format!("{}:Down", cluster::id(managers[at]));
-        let daemon = supervisor::daemon(managers[at]);
+        let index = (leader + 1) % MANAGERS;
+        let down_line = format!("{}:Down", cluster::id(managers[index]));
+        let daemon = supervisor::daemon(managers[index]);
         daemon.suspend();
         wait_until("the follower is down", || {
-            let list = words("node ls --format {{.ID}}:{{.Status}}");
-            managers[leader].coffer(&list).stdout.contains(&down)
+            let args = words("node ls --format {{.ID}}:{{.Status}}");
+            managers[leader].coffer(&args).stdout.contains(&down_line)
         });
         daemon.signal(Signal::CONT).unwrap();
-        self.wait_healthy(at);
+        self.wait_healthy(index);
     }
 
     /// Rotates the data key. Each manager receives the keyring, and writes a snapshot before it

@@ -41,11 +41,11 @@ impl<'a> Load<'a> {
         for name in ["a", "b"] {
             build.coffer(node, &format!("secret create {name} -"), "0").assert_ok();
         }
-        let create = format!(
+        let command = format!(
             "service create -d --name web --mode global --secret a --secret b -e PAUSE={pause} --"
         );
         let reader = reader.iter().map(String::as_str).collect();
-        node.coffer(&[words(&create), reader].concat()).assert_ok();
+        node.coffer(&[words(&command), reader].concat()).assert_ok();
         Self {
             managers: fleet.managers(),
             tasks: fleet.members.each_ref().map(|member| Task::under(&member.supervisor)),
@@ -79,13 +79,13 @@ impl<'a> Load<'a> {
             let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
             let client = clients[round % 2];
             let manager = self.managers[round % MANAGERS];
-            if let Ok(found) = client.coffer(manager, "secret read a", "").stdout.parse::<usize>() {
-                let is_kept = found == acknowledged || uncertain.contains(&found);
-                assert!(is_kept, "rotation {acknowledged} is lost: the value is {found}");
+            if let Ok(value) = client.coffer(manager, "secret read a", "").stdout.parse::<usize>() {
+                let is_kept = value == acknowledged || uncertain.contains(&value);
+                assert!(is_kept, "rotation {acknowledged} is lost: the value is {value}");
             }
             let file = manager.scratch().file("round", round.to_string().as_bytes());
-            let rotate = format!("secret rotate a={0} b={0}", file.display());
-            if client.coffer(manager, &rotate, "").code == Some(0) {
+            let command = format!("secret rotate a={0} b={0}", file.display());
+            if client.coffer(manager, &command, "").code == Some(0) {
                 acknowledged = round;
             } else {
                 uncertain.insert(round);
@@ -99,11 +99,11 @@ impl<'a> Load<'a> {
     pub fn wait_for_progress(&self) {
         let start = Instant::now();
         let round = self.round.load(Ordering::Relaxed);
-        for (at, writes) in self.writes.iter().enumerate() {
-            wait_until(&format!("a write through node {at}"), || writes.has_succeeded_since(start));
+        for (index, writes) in self.writes.iter().enumerate() {
+            wait_until(&format!("a write through node {index}"), || writes.has_succeeded_since(start));
         }
-        for (at, task) in self.tasks.iter().enumerate() {
-            wait_until(&format!("a rotation on node {at}"), || task.round() > Some(round));
+        for (index, task) in self.tasks.iter().enumerate() {
+            wait_until(&format!("a rotation on node {index}"), || task.round() > Some(round));
         }
     }
 
@@ -114,14 +114,14 @@ impl<'a> Load<'a> {
         }
         let states = self.managers[0].coffer(&words("service ps --format {{.DesiredState}} web"));
         assert_eq!(states.assert_ok(), "Running\n".repeat(self.tasks.len()));
-        for (at, (task, member)) in self.tasks.iter().zip(&fleet.members).enumerate() {
+        for (index, (task, member)) in self.tasks.iter().zip(&fleet.members).enumerate() {
             let (changes, faults) = task.output();
-            println!("node {at}: {} values read, {} reads failed", changes.len(), faults.len());
+            println!("node {index}: {} values read, {} reads failed", changes.len(), faults.len());
             // Before Linux 6.9, each reload aborts the call that the daemon was serving.
             let can_resend = !member.supervisor.log().contains("cannot resend FUSE requests");
             let allowed = if can_resend { 0 } else { member.reloads };
-            let are_aborts = faults.iter().all(|line| line.contains("connection abort"));
-            assert!(faults.len() <= allowed && are_aborts, "node {at}: {faults:?}");
+            let only_aborts = faults.iter().all(|line| line.contains("connection abort"));
+            assert!(faults.len() <= allowed && only_aborts, "node {index}: {faults:?}");
         }
         let writes = self.writes.each_ref().map(Writes::total);
         println!("writes by manager: {writes:?}; rotations: {:?}", self.round);

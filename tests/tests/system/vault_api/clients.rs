@@ -85,8 +85,8 @@ fn bao_cli_manages_secrets_and_tokens() {
 #[ignore = "needs OpenBao: run .ci/interop vault"]
 fn bao_agent_renders_templates_and_follows_changes() {
     with_clients(&["bao"], |shell| {
-        let tune = json!({"default_lease_ttl": "1s"});
-        shell.admin.post("sys/mounts/secret/tune", &tune).expect(204);
+        let settings = json!({"default_lease_ttl": "1s"});
+        shell.admin.post("sys/mounts/secret/tune", &settings).expect(204);
         let write = |password: &str| {
             shell.admin.post("secret/data/app/db", &json!({"data": {"password": password}})).data()
         };

@@ -24,14 +24,14 @@ fn subkeys_patches_and_numbers_follow_vault() {
     root.post("secret/destroy/a", &json!({"versions": [0, -1, 4_294_967_297_u64]})).expect(204);
     root.get("secret/data/a").expect(200);
 
-    let patched = |change| {
+    let patch_metadata = |change| {
         root.patch("secret/metadata/a", &change).expect(204);
         let metadata = root.get("secret/metadata/a").data();
         json!([metadata["max_versions"], metadata["custom_metadata"]])
     };
-    patched(json!({"max_versions": "3", "custom_metadata": {"a": "1", "b": 2}}));
-    assert_eq!(patched(json!({"custom_metadata": {"a": null}})), json!([3, {"b": "2"}]));
-    assert_eq!(patched(json!({"max_versions": null, "custom_metadata": null})), json!([0, null]));
+    patch_metadata(json!({"max_versions": "3", "custom_metadata": {"a": "1", "b": 2}}));
+    assert_eq!(patch_metadata(json!({"custom_metadata": {"a": null}})), json!([3, {"b": "2"}]));
+    assert_eq!(patch_metadata(json!({"max_versions": null, "custom_metadata": null})), json!([0, null]));
     for path in ["secret/data/missing", "secret/metadata/missing"] {
         let reply = root.patch(path, &json!({"data": {}}));
         assert_eq!((reply.status, reply.text().as_str()), (404, ""), "{path}");
@@ -66,10 +66,10 @@ fn listing_is_complete_beyond_one_page() {
     let _daemon = node.start_cluster();
     let keys: Vec<_> = (0..coffer_core::kv::KEYS_MAX + 2).map(|key| format!("{key:05}")).collect();
     for batch in keys.chunks(700) {
-        let folder = node.scratch().path(&batch[0]);
-        fs::create_dir(&folder).unwrap();
-        batch.iter().for_each(|key| fs::write(folder.join(key), "x").unwrap());
-        node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).assert_ok();
+        let dir = node.scratch().path(&batch[0]);
+        fs::create_dir(&dir).unwrap();
+        batch.iter().for_each(|key| fs::write(dir.join(key), "x").unwrap());
+        node.coffer(&["secret", "create", "--from-dir", dir.to_str().unwrap()]).assert_ok();
     }
     let list = |query: &str| Client::socket(&node).list(&format!("coffer/metadata/{query}")).data();
     assert_eq!(list("")["keys"], json!(keys));

@@ -72,25 +72,25 @@ fn deletion_and_settings_apply_to_both_apis() {
     assert_eq!(read().assert_ok(), "two");
     vault.delete(DB).expect(204);
     vault.get(DB).expect(404);
-    let deleted = format!(
+    let deleted_error = format!(
         "version 2 of secret '{name}' is deleted. To restore it: coffer secret undelete --version 2 '{name}'"
     );
-    read().refused_by_daemon(&deleted);
-    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&deleted);
-    node.coffer(&["secret", "cp", "-y", name, "copy"]).refused_by_daemon(&deleted);
+    read().refused_by_daemon(&deleted_error);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&deleted_error);
+    node.coffer(&["secret", "cp", "-y", name, "copy"]).refused_by_daemon(&deleted_error);
     assert!(node.coffer(&["secret", "versions", name]).assert_ok().contains("current,(deleted)"));
     vault.post("secret/config", &json!({"cas_required": true})).expect(204);
 
     daemon.kill();
     let _daemon = node.start();
     let vault = Client::socket(&node);
-    read().refused_by_daemon(&deleted);
+    read().refused_by_daemon(&deleted_error);
     node.coffer(&["secret", "undelete", "--version", "2", name]).assert_ok();
-    let required = format!(
+    let cas_error = format!(
         "secret '{name}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'"
     );
-    node.coffer_reading(&["secret", "rotate", name, "-"], b"{}").refused_by_daemon(&required);
-    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&required);
+    node.coffer_reading(&["secret", "rotate", name, "-"], b"{}").refused_by_daemon(&cas_error);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&cas_error);
     node.coffer(&["secret", "undelete", "--version", "9", name]).refused(&format!(
         "secret '{name}' has no version 9; see: coffer secret versions '{name}'"
     ));
@@ -109,9 +109,9 @@ fn concurrent_writes_through_all_managers_lose_nothing() {
     let race = |request: &(dyn Fn(&Client, usize) -> u16 + Sync)| {
         thread::scope(|scope| {
             let clients = nodes.iter().cycle().map(Client::socket).take(18).enumerate();
-            let all: Vec<_> =
-                clients.map(|(at, client)| scope.spawn(move || request(&client, at))).collect();
-            all.into_iter().map(|one| one.join().unwrap()).filter(|status| *status == 200).count()
+            let handles: Vec<_> =
+                clients.map(|(index, client)| scope.spawn(move || request(&client, index))).collect();
+            handles.into_iter().map(|handle| handle.join().unwrap()).filter(|status| *status == 200).count()
         })
     };
     assert_eq!(
@@ -119,10 +119,10 @@ fn concurrent_writes_through_all_managers_lose_nothing() {
         1
     );
     assert_eq!(
-        race(&|vault, at| vault.patch(DB, &json!({"data": {at.to_string(): at}})).status),
+        race(&|vault, index| vault.patch(DB, &json!({"data": {index.to_string(): index}})).status),
         18
     );
-    let read = Client::socket(&nodes[2]).get(DB).data();
-    assert_eq!(read["data"].as_object().unwrap().len(), 18);
-    assert_eq!(read["metadata"]["version"], 19);
+    let secret = Client::socket(&nodes[2]).get(DB).data();
+    assert_eq!(secret["data"].as_object().unwrap().len(), 18);
+    assert_eq!(secret["metadata"]["version"], 19);
 }

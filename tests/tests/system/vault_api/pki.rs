@@ -27,23 +27,23 @@ fn issued_certificate_verifies_until_it_is_revoked() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let admin = Client::admin(&node);
-    let stranger = Client::of(&node);
+    let anonymous = Client::of(&node);
     let sh = Shell(&node);
-    stranger.get("pki/ca").refused(400, "no workload CA yet");
+    anonymous.get("pki/ca").refused(400, "no workload CA yet");
     as_root(&node, "cert profile create web --dns .a.test --use both --max-ttl 1h");
     let request = json!({"common_name": "x.a.test", "ttl": "2160h0m0s", "format": "pem_bundle"});
     let reply = admin.post("pki/internal/issue/web", &request);
     let issued = reply.data();
     assert!(reply.json["warnings"][1].as_str().unwrap().contains("--cn first-dns"), "{reply:?}");
     assert!(reply.json["warnings"][0].as_str().unwrap().contains("maxTTL \"1h0m0s\""), "{reply:?}");
-    assert_eq!(issued["issuing_ca"], stranger.get("any/ca/pem").text());
-    assert_eq!(issued["issuing_ca"], stranger.get("pki/cert/ca").data()["certificate"]);
+    assert_eq!(issued["issuing_ca"], anonymous.get("any/ca/pem").text());
+    assert_eq!(issued["issuing_ca"], anonymous.get("pki/cert/ca").data()["certificate"]);
 
     let save = |name: &str, bytes: &[u8]| fs::write(sh.path(name), bytes).unwrap();
     save("bundle", issued["certificate"].as_str().unwrap().as_bytes());
     let verify = || {
         for path in ["ca", "ca_chain", "crl", "crl/pem"] {
-            save(&path.replace('/', "."), &stranger.get(&format!("pki/{path}")).body);
+            save(&path.replace('/', "."), &anonymous.get(&format!("pki/{path}")).body);
         }
         sh.ok("openssl verify -CAfile ca_chain -CRLfile crl.pem -crl_check_all -purpose sslclient \
                -verify_hostname x.a.test bundle 2>&1 || true")
@@ -60,8 +60,8 @@ fn issued_certificate_verifies_until_it_is_revoked() {
     revoke(&serial[..29]).refused(400, "not found");
     assert_eq!(revoke(serial).data(), revoke(&serial.replace(':', "-")).data());
     assert!(verify().contains("certificate revoked"));
-    let listed = sh.ok("openssl crl -inform der -in crl -noout -text").to_lowercase();
-    assert!(listed.contains(&serial.replace(':', "")), "{listed}");
+    let crl_text = sh.ok("openssl crl -inform der -in crl -noout -text").to_lowercase();
+    assert!(crl_text.contains(&serial.replace(':', "")), "{crl_text}");
 }
 
 #[test]
@@ -92,9 +92,9 @@ fn role_checks_every_name_wherever_it_comes_from() {
     shop.post("pki/sign/bank", &request).refused(403, "permission denied");
 
     let request = json!({"common_name": "x.b.test", "key_type": "ed25519", "format": "der"});
-    let other = Client::socket(&node).post("pki/issue/bank", &request).data();
-    let key = data_encoding::BASE64.decode(other["private_key"].as_str().unwrap().as_bytes());
+    let bank_cert = Client::socket(&node).post("pki/issue/bank", &request).data();
+    let key = data_encoding::BASE64.decode(bank_cert["private_key"].as_str().unwrap().as_bytes());
     assert!(KeyPair::try_from(key.unwrap()).unwrap().is_compatible(&rcgen::PKCS_ED25519));
-    let serial = json!({"serial_number": other["serial_number"]});
+    let serial = json!({"serial_number": bank_cert["serial_number"]});
     shop.post("pki/revoke", &serial).refused(400, "not found");
 }

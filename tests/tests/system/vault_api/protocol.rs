@@ -68,8 +68,8 @@ fn every_endpoint_of_a_secret_checks_the_same_rights() {
     });
     let paths: Vec<_> = expected.as_object().unwrap().keys().collect();
     assert_eq!(developer.post("sys/capabilities-self", &json!({"paths": paths})).data(), expected);
-    let one = reader.post("sys/capabilities-self", &json!({"path": "secret/data/shop/db"}));
-    assert_eq!(one.expect(200)["capabilities"], json!(["read"]));
+    let reply = reader.post("sys/capabilities-self", &json!({"path": "secret/data/shop/db"}));
+    assert_eq!(reply.expect(200)["capabilities"], json!(["read"]));
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn paths_are_decoded_once_and_never_normalized() {
     let value = json!({"data": {}});
     root.post("secret/data/a%2Fb+c%20%C3%A9", &value).expect(200);
     assert_eq!(root.get("secret/metadata/a?list=True").data()["keys"], json!(["b+c \u{e9}"]));
-    let long = "a/".repeat(600) + "a";
-    for key in ["a//b", "a/../b", "a/%2e%2e/b", "./a", "a/", "a%252Fb", "a%00", "%ff", "a/*", &long]
+    let long_key = "a/".repeat(600) + "a";
+    for key in ["a//b", "a/../b", "a/%2e%2e/b", "./a", "a/", "a%252Fb", "a%00", "%ff", "a/*", &long_key]
     {
         assert_eq!(root.post(&format!("secret/data/{key}"), &value).status, 400, "{key}");
     }
@@ -121,8 +121,8 @@ fn bodies_are_bounded_and_never_quoted() {
     ] {
         output += &admin.send("POST", path, body.as_bytes()).expect(400).to_string();
     }
-    let warned = admin.post("secret/data/a", &json!({"data": {}, "hunter2": 1})).expect(200);
-    output += warned["warnings"][0].as_str().unwrap();
+    let response = admin.post("secret/data/a", &json!({"data": {}, "hunter2": 1})).expect(200);
+    output += response["warnings"][0].as_str().unwrap();
     output += &admin.with_token("hunter2").get("secret/data/a").expect(403).to_string();
     let bearer = admin.without_token().with_header("Authorization", "Bearer hunter2");
     output += &bearer.get("secret/data/a").expect(403).to_string();
@@ -135,7 +135,7 @@ fn missing_vault_features_are_refused_by_name() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);
-    let stranger = Client::of(&node);
+    let anonymous = Client::of(&node);
     let value = json!({"data": {}});
     for (header, name) in [("X-Vault-Wrap-TTL", "wrapping"), ("X-Vault-Namespace", "namespaces")] {
         root.with_header(header, "60").post("secret/data/a", &value).refused(400, name);
@@ -161,11 +161,11 @@ fn missing_vault_features_are_refused_by_name() {
         ("secret/metadata/a", r#"{"metadata_cas":0}"#, "metadata_cas"),
     ] {
         root.send("POST", path, body.as_bytes()).refused(400, name);
-        stranger.send("POST", path, body.as_bytes()).expect(403);
+        anonymous.send("POST", path, body.as_bytes()).expect(403);
     }
     // These two paths need no token.
-    stranger.post("auth/cert/login", &json!({})).refused(400, "logins other than");
-    stranger.post("sys/init", &value).refused(400, "coffer cluster init");
+    anonymous.post("auth/cert/login", &json!({})).refused(400, "logins other than");
+    anonymous.post("sys/init", &value).refused(400, "coffer cluster init");
     root.get("nope/a").refused(404, "no handler for route");
     assert!(root.get("secret/a").expect(404)["warnings"].to_string().contains("kv get"));
     root.get("secret/destroy/a").refused(405, "unsupported operation");

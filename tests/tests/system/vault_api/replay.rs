@@ -72,8 +72,8 @@ impl Server {
             let reply = root.post(path, &body);
             assert!(reply.status < 300, "{path}: {reply:?}");
         }
-        let created = root.post("auth/approle/role/app/secret-id", &json!({})).data();
-        let secret_id = created["secret_id"].as_str().unwrap().to_owned();
+        let response = root.post("auth/approle/role/app/secret-id", &json!({})).data();
+        let secret_id = response["secret_id"].as_str().unwrap().to_owned();
         Self { client: root.without_token(), secret_id }
     }
 
@@ -138,8 +138,8 @@ impl<'a> Difference<'a> {
 
 /// Returns the lines of a file in `replay/`, without comments.
 fn lines(file: &str) -> Vec<String> {
-    let folder = binaries::source_tree().join("tests/tests/system/vault_api/replay");
-    let text = fs::read_to_string(folder.join(file)).unwrap();
+    let dir = binaries::source_tree().join("tests/tests/system/vault_api/replay");
+    let text = fs::read_to_string(dir.join(file)).unwrap();
     text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(Into::into).collect()
 }
 
@@ -164,11 +164,11 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
     let mut servers = [Server::coffer(&node, &issuer), Server::openbao(&openbao.client, &issuer)];
     let claims = json!({"sub": SUBJECT, "kubernetes.io": {"serviceaccount": {"uid": UID}}});
     let jwt = issuer.state().sign("vault", &claims);
-    let request = "openssl req -new -newkey rsa:2048 -nodes -keyout key.pem -subj /CN=a.example \
+    let command = "openssl req -new -newkey rsa:2048 -nodes -keyout key.pem -subj /CN=a.example \
                    -addext subjectAltName=DNS:a.example,DNS:b.example";
-    let csr = Shell(&node).ok(request).replace('\n', "\\n");
-    let known = lines("differences.txt");
-    let mut known: Vec<_> = known.iter().flat_map(|line| Difference::parse(line)).collect();
+    let csr = Shell(&node).ok(command).replace('\n', "\\n");
+    let known_lines = lines("differences.txt");
+    let mut differences: Vec<_> = known_lines.iter().flat_map(|line| Difference::parse(line)).collect();
 
     let mut findings = Vec::new();
     for line in lines("requests.txt") {
@@ -184,13 +184,13 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
         for name in names.into_iter().filter(|name| ours.get(*name) != theirs.get(*name)) {
             let ours = ours.get(name);
             let theirs = theirs.get(name);
-            match known.iter_mut().find(|known| known.covers(path, name, ours, theirs)) {
-                Some(known) => known.was_seen = true,
+            match differences.iter_mut().find(|difference| difference.covers(path, name, ours, theirs)) {
+                Some(difference) => difference.was_seen = true,
                 None => findings.push(format!("{method} {path} {name}: {ours:?}, not {theirs:?}")),
             }
         }
     }
-    let stale = known.iter().filter(|known| !known.was_seen && known.kind != "varies");
-    findings.extend(stale.map(|known| format!("no longer occurs: {known:?}")));
+    let stale = differences.iter().filter(|difference| !difference.was_seen && difference.kind != "varies");
+    findings.extend(stale.map(|difference| format!("no longer occurs: {difference:?}")));
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }

@@ -36,11 +36,11 @@ fn ttl(client: &Client) -> u64 {
 fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     let nodes = vault_api::nodes::<2>();
     let _daemons = cluster::form(&nodes);
-    let at = cluster::leader(&[&nodes[0], &nodes[1]]);
-    let node = &nodes[at];
-    let secret = vault_api::token(&nodes[at], "app", "reader", "shop-*");
+    let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
+    let node = &nodes[leader_index];
+    let secret = vault_api::token(&nodes[leader_index], "app", "reader", "shop-*");
     let leader = Client::of(node);
-    let follower = Client::of(&nodes[1 - at]);
+    let follower = Client::of(&nodes[1 - leader_index]);
     let login = holding(&leader, &approle(&follower.with_token("stale"), "app", &secret));
     let first = holding(&follower, &login.post(CREATE, &json!({"display_name": "terraform"})));
     let second = child(&first, json!({}));
@@ -51,7 +51,7 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     let renewed = holding(&follower, &login.post(RENEW, &json!({"increment": "5h"})));
     assert!(renewed.token() == login.token() && ttl(&renewed) > 4 * 3_600);
     assert_eq!(first.post(REVOKE, &json!({})).status, 204);
-    assert_eq!([&login, &first, &second].map(|one| one.get(LOOKUP).status), [200, 403, 403]);
+    assert_eq!([&login, &first, &second].map(|client| client.get(LOOKUP).status), [200, 403, 403]);
 
     let direct = follower.with_token(&secret);
     assert_eq!(
@@ -61,7 +61,7 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     assert!(ttl(&direct) > 89 * 86_400);
     assert_eq!(direct.post(REVOKE, &json!({})).status, 204);
     assert_eq!(node.coffer(&words("access token ls -q")).assert_ok(), "");
-    assert_eq!([&direct, &login].map(|one| one.get(LOOKUP).status), [403, 403]);
+    assert_eq!([&direct, &login].map(|client| client.get(LOOKUP).status), [403, 403]);
 
     wait_until("the child token's creation is audited", || {
         let audit = node.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
@@ -80,7 +80,7 @@ fn child_token_restrictions_are_enforced_or_refused() {
     let _daemon = node.start_cluster();
     let secret = vault_api::token(&node, "app", "reader", "*");
     let parent = Client::of(&node).with_token(&secret);
-    let brief = child(&parent, json!({"ttl": "1ns"}));
+    let short_lived = child(&parent, json!({"ttl": "1ns"}));
     for (body, text) in [
         (json!({"policies": ["default"]}), "'policies'"),
         (json!({"policies": "app,root"}), "'policies'"),
@@ -93,21 +93,21 @@ fn child_token_restrictions_are_enforced_or_refused() {
     ] {
         parent.post(CREATE, &body).refused(400, text);
     }
-    let own = parent.get(LOOKUP).data();
-    assert_eq!(own["id"], secret);
-    let fixed = child(&parent, json!({"policies": own["policies"], "ttl": 0, "renewable": false}));
-    assert_eq!(fixed.get(LOOKUP).data()["creation_ttl"], 3_600);
-    fixed.post(RENEW, &json!({})).refused(400, "lease is not renewable");
+    let parent_info = parent.get(LOOKUP).data();
+    assert_eq!(parent_info["id"], secret);
+    let non_renewable = child(&parent, json!({"policies": parent_info["policies"], "ttl": 0, "renewable": false}));
+    assert_eq!(non_renewable.get(LOOKUP).data()["creation_ttl"], 3_600);
+    non_renewable.post(RENEW, &json!({})).refused(400, "lease is not renewable");
     let capped = child(&parent, json!({"ttl": "10m", "explicit_max_ttl": "20m"}));
     assert!(capped.post(RENEW, &json!({"increment": "1h"})).text().contains("capped"));
     assert!((601..=1_200).contains(&ttl(&capped)));
-    let accessor = json!({"accessor": own["accessor"]});
+    let accessor = json!({"accessor": parent_info["accessor"]});
     capped.post("auth/token/revoke-accessor", &accessor).refused(400, "accessors");
     parent.post("auth/token/revoke", &json!({})).refused(400, "whole token");
     for _ in 0..2 {
         assert_eq!(parent.post("auth/token/revoke", &json!({"token": capped.token()})).status, 204);
     }
-    assert_eq!([&parent, &capped].map(|one| one.get(LOOKUP).status), [200, 403]);
+    assert_eq!([&parent, &capped].map(|client| client.get(LOOKUP).status), [200, 403]);
     let leaked = vault_api::token(&node, "other", "reader", "*");
     as_root(&node, "access suspend other");
     assert_eq!(parent.post("auth/token/revoke", &json!({"token": leaked})).status, 204);
@@ -118,31 +118,31 @@ fn child_token_restrictions_are_enforced_or_refused() {
     let socket = Client::socket(&node);
     assert_eq!(socket.get(LOOKUP).data()["expire_time"], Value::Null);
     socket.post(CREATE, &json!({})).refused(400, "needs a token");
-    wait_until("the token expires", || brief.get(LOOKUP).status == 403);
-    brief.post(RENEW, &json!({})).refused(403, "permission denied");
+    wait_until("the token expires", || short_lived.get(LOOKUP).status == 403);
+    short_lived.post(RENEW, &json!({})).refused(403, "permission denied");
 }
 
 #[test]
 fn approle_failures_are_indistinguishable() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let [own, other, far] = ["app", "other", "far --from 192.0.2.1"]
+    let [app_token, other_token, far_token] = ["app", "other", "far --from 192.0.2.1"]
         .map(|rest| as_root(&node, &format!("access token create -q {rest}")));
     let client = Client::of(&node);
-    let session = holding(&client, &approle(&Client::socket(&node), "app", &own));
+    let session = holding(&client, &approle(&Client::socket(&node), "app", &app_token));
     for (role, secret) in [
-        ("app", other.as_str()),
+        ("app", other_token.as_str()),
         ("app", session.token().unwrap()),
         ("app", ""),
-        ("", &own),
-        ("nobody", &own),
-        ("far", &far),
+        ("", &app_token),
+        ("nobody", &app_token),
+        ("far", &far_token),
     ] {
         let errors = json!({"errors": ["invalid role or secret ID"]});
         assert_eq!(approle(&client, role, secret).expect(400), errors, "{role}");
     }
-    client.with_token(&far).get(LOOKUP).refused(403, "permission denied");
-    client.post("auth/userpass/login/app", &json!({"password": own})).refused(400, "password");
+    client.with_token(&far_token).get(LOOKUP).refused(403, "permission denied");
+    client.post("auth/userpass/login/app", &json!({"password": app_token})).refused(400, "password");
 }
 
 #[test]
@@ -154,13 +154,13 @@ fn other_jwt_audiences_need_an_opt_in_per_issuer() {
     for (issuer, flags) in
         [(&k8s, "k8s --kind kubernetes --audience vault --audience b"), (&ci, "ci --kind jwt")]
     {
-        let add = format!("access issuer add {flags} --url {} --keys -", issuer.url());
-        node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
+        let command = format!("access issuer add {flags} --url {} --keys -", issuer.url());
+        node.coffer_reading(&words(&command), issuer.state().keys().as_bytes()).assert_ok();
     }
     let sub = "system:serviceaccount:shop:web";
     as_root(&node, &format!("access trust pod k8s sub={sub} /kubernetes.io/serviceaccount/uid=u"));
     as_root(&node, &format!("access trust job ci sub={sub}"));
-    let own = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
+    let audience = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
     let client = Client::of(&node);
     let login = |issuer: &Issuer, role: &str, aud: Value| {
         let pod = json!({"serviceaccount": {"uid": "u"}});
@@ -176,17 +176,17 @@ fn other_jwt_audiences_need_an_opt_in_per_issuer() {
     ] {
         client.post("auth/jwt/login", &body).refused(400, text);
     }
-    let job = holding(&client, &client.post("auth/eu/ci/login", &login(&ci, "", json!(own))));
+    let job = holding(&client, &client.post("auth/eu/ci/login", &login(&ci, "", json!(audience))));
     job.post(RENEW, &json!({"increment": "5h"})).expect(200);
     assert!(ttl(&job) <= 3_600);
 
-    let same = login(&k8s, "pod", json!(["vault", "b"]));
-    let pods = [(); 2].map(|()| holding(&client, &client.post("auth/kubernetes/login", &same)));
+    let pod_login = login(&k8s, "pod", json!(["vault", "b"]));
+    let pods = [(); 2].map(|()| holding(&client, &client.post("auth/kubernetes/login", &pod_login)));
     assert_eq!(pods[0].post(REVOKE, &json!({})).status, 204);
     assert_eq!(pods[1].get(LOOKUP).data()["meta"]["role"], "pod");
     // External Secrets logs in once for each object, which exceeds the limit of `coffer login`.
     for _ in 0..1_100 {
-        client.post("auth/kubernetes/login", &same).expect(200);
+        client.post("auth/kubernetes/login", &pod_login).expect(200);
     }
 }
 

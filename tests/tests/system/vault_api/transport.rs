@@ -22,10 +22,10 @@ fn reader(node: &Node) -> Client {
 }
 
 /// Returns the count in each of a caller's records in the log of reads.
-fn read_counts(node: &Node, who: &str) -> Vec<u64> {
-    let lines = as_root(node, &format!("audit --who {who} -n 1000 --format json"));
+fn read_counts(node: &Node, caller: &str) -> Vec<u64> {
+    let lines = as_root(node, &format!("audit --who {caller} -n 1000 --format json"));
     let records = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    records.filter(|it| it["Log"] == "reads").map(|it| it["Times"].as_u64().unwrap()).collect()
+    records.filter(|record| record["Log"] == "reads").map(|record| record["Times"].as_u64().unwrap()).collect()
 }
 
 #[test]
@@ -35,28 +35,28 @@ fn token_replaces_the_rights_of_the_connection() {
     let app = reader(&node);
     let root = Client::socket(&node);
     node.secret("bank-db", b"other");
-    let far = "access token create -qy far --role reader --names shop-* --from 192.0.2.0/24";
-    let far = as_root(&node, far);
-    for (client, without_token) in [(root, 200), (app.without_token(), 403)] {
+    let command = "access token create -qy far --role reader --names shop-* --from 192.0.2.0/24";
+    let far = as_root(&node, command);
+    for (client, default_status) in [(root, 200), (app.without_token(), 403)] {
         let mut connection = client.connect().unwrap();
-        for (sent, path, status) in [
+        for (token, path, status) in [
             (app.token(), PATH, 200),
             (app.token(), "coffer/data/bank-db", 403),
-            (None, PATH, without_token),
+            (None, PATH, default_status),
             (Some("wrong"), PATH, 403),
             (Some("wr\u{f6}ng"), PATH, 403),
             (Some(far.trim()), PATH, 403),
             (Some("wrong"), "sys/health", 200),
         ] {
-            connection.client = sent.map_or(client.clone(), |sent| client.with_token(sent));
+            connection.client = token.map_or(client.clone(), |token| client.with_token(token));
             let reply = connection.send("GET", path, b"").unwrap();
-            assert_eq!(reply.status, status, "{} {sent:?} {path}: {reply:?}", client.url());
+            assert_eq!(reply.status, status, "{} {token:?} {path}: {reply:?}", client.url());
         }
     }
     let records = as_root(&node, "audit --who far --format json");
     assert!(records.contains("may not be used from") && !records.contains(far.trim()), "{records}");
-    let plain = http_get(&api_addr(&node), &format!("/v1/{PATH}"));
-    assert!(plain.status == 400 && plain.body.contains("requires TLS"), "{plain:?}");
+    let response = http_get(&api_addr(&node), &format!("/v1/{PATH}"));
+    assert!(response.status == 400 && response.body.contains("requires TLS"), "{response:?}");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn repeated_reads_are_counted_and_still_authorized() {
     let counts = read_counts(&node, "app");
     assert!(counts.len() < 6 && counts.iter().sum::<u64>() == 320, "{counts:?}");
     let readers = as_root(&node, "audit reads shop-db");
-    assert!(readers.lines().any(|it| it.contains("app") && it.contains(" 320 ")), "{readers}");
+    assert!(readers.lines().any(|line| line.contains("app") && line.contains(" 320 ")), "{readers}");
 
     Client::socket(&node).post(PATH, &json!({ "data": { "value": "new" } })).expect(200);
     assert_eq!(app.get(PATH).data()["data"]["value"], "new");
@@ -178,8 +178,8 @@ fn repeats_are_free_but_need_the_right_to_read() {
     as_root(&node, "access grant dana reader other-*");
     as_root(&node, "access grant dana reader shop-*");
     (0..10).for_each(|_| drop(dana.coffer("secret read shop-db").assert_ok()));
-    let own = dana.coffer("whoami --format json").assert_ok();
-    let reads = &serde_json::from_str::<Value>(&own).unwrap()["Limits"][0];
+    let whoami = dana.coffer("whoami --format json").assert_ok();
+    let reads = &serde_json::from_str::<Value>(&whoami).unwrap()["Limits"][0];
     assert!(reads["Remaining"].as_u64() >= Some(9_999), "{reads}");
     as_root(&node, "access revoke dana reader shop-*");
     refused(dana.coffer("secret read shop-db"), "may not read secret/shop-db");

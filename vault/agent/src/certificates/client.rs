@@ -82,23 +82,23 @@ impl CertificateClient {
         team: &str,
         (task, position): (TaskId, u8),
         grant: &CertificateGrant,
-        held: Option<&Arc<CertificateSet>>,
+        current: Option<&Arc<CertificateSet>>,
     ) -> Result<Fetched, Status> {
         let team = self.team_requests.of(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
         let _permits = (team.acquire().await, self.requests.acquire().await);
-        let (own_key, csr) = match grant.per {
+        let (local_key, csr) = match grant.per {
             Per::Service => (None, Vec::new()),
             Per::Task => {
-                let new = NewKey::generate(grant.key_type, &entropy::source()).map_err(fault)?;
-                let key = super::guarded(new.key.expose_pem().as_bytes(), "").map_err(fault)?;
-                (Some(key), new.csr.into_bytes())
+                let new_key = NewKey::generate(grant.key_type, &entropy::source()).map_err(fault)?;
+                let key = super::guarded(new_key.key.expose_pem().as_bytes(), "").map_err(fault)?;
+                (Some(key), new_key.csr.into_bytes())
             }
         };
         let request = TaskCertificateRequest {
             task,
             position,
             csr,
-            held: held.map(|set| set.serial),
+            held: current.map(|set| set.serial),
             address: None,
         };
         let is_direct = grant.addresses.contains(&CertificateAddress::Node);
@@ -106,7 +106,7 @@ impl CertificateClient {
             if is_direct { Some(self.direct_connections.acquire().await) } else { None };
         let response = self.call(|role| wire::send_request(role, request, is_direct)).await?;
         Ok(Fetched {
-            set: set_of(&response, own_key.as_deref(), held).map_err(fault)?,
+            set: set_of(&response, local_key.as_deref(), current).map_err(fault)?,
             revision: response.revision,
             renew_in: Duration::from_secs(response.renew_in_secs),
             error: response.error,
@@ -151,13 +151,13 @@ impl CertificateClient {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let changing = || Status::unavailable("this node is changing its role");
-        let late = |_| Status::unavailable("the managers did not respond: see 'coffer status'");
+        let role_changed = || Status::unavailable("this node is changing its role");
+        let timed_out = |_| Status::unavailable("the managers did not respond: see 'coffer status'");
         let mut roles = self.roles.clone();
-        let role = roles.borrow_and_update().clone().ok_or_else(changing)?;
+        let role = roles.borrow_and_update().clone().ok_or_else(role_changed)?;
         tokio::select! {
-            response = timeout(CALL_TIMEOUT, send(role)) => response.map_err(late)?,
-            _ = roles.changed() => Err(changing()),
+            response = timeout(CALL_TIMEOUT, send(role)) => response.map_err(timed_out)?,
+            _ = roles.changed() => Err(role_changed()),
         }
     }
 }
@@ -169,16 +169,16 @@ fn fault(error: impl std::error::Error + 'static) -> Status {
 /// Combines a response with the key that this node generated, or with the set that the task holds.
 fn set_of(
     response: &TaskCertificate,
-    own_key: Option<&Guarded>,
-    held: Option<&Arc<CertificateSet>>,
+    local_key: Option<&Guarded>,
+    current: Option<&Arc<CertificateSet>>,
 ) -> Result<Arc<CertificateSet>, SetError> {
     let pair = match &response.chain {
-        Some(chain) => own_key.or(response.key.as_ref()).map(|key| (key, chain.as_str())),
-        None => held.map(|held| (held.key.as_ref(), held.chain())),
+        Some(chain) => local_key.or(response.key.as_ref()).map(|key| (key, chain.as_str())),
+        None => current.map(|current| (current.key.as_ref(), current.chain())),
     };
     let (key, chain) = pair.ok_or(SetError::Invalid)?;
-    match held.filter(|held| held.chain() == chain && held.roots() == response.roots) {
-        Some(same) => Ok(Arc::clone(same)),
+    match current.filter(|current| current.chain() == chain && current.roots() == response.roots) {
+        Some(unchanged) => Ok(Arc::clone(unchanged)),
         None => {
             CertificateSet::parse(key.expose(), chain, &response.roots, clock::now()).map(Arc::new)
         }

@@ -63,11 +63,11 @@ impl Notifier {
         }
     }
 
-    /// Sends the grant's signal, unless it is in `sent`, and then runs the grant's command.
+    /// Sends the grant's signal, unless it is in `sent_signals`, and then runs the grant's command.
     pub(super) async fn notify(
         &mut self,
         grant: &CertificateGrant,
-        sent: &mut Vec<Signal>,
+        sent_signals: &mut Vec<Signal>,
     ) -> Result<(), NotLoaded> {
         let program = match self {
             Self::Program(program) => program,
@@ -76,15 +76,15 @@ impl Notifier {
             }
             Self::Volume(..) => return Ok(()),
         };
-        if let Some(signal) = grant.signal.filter(|signal| !sent.contains(signal)) {
+        if let Some(signal) = grant.signal.filter(|signal| !sent_signals.contains(signal)) {
             program.signal(signal).await?;
-            sent.push(signal);
+            sent_signals.push(signal);
         }
         let Some(command) = grant.exec.clone() else { return Ok(()) };
         match program.send(Notification::Command(command)).await? {
             ProbeOutcome::Exited(0) => Ok(()),
-            failed => {
-                Err(NotLoaded::Failed(format!("the reload command {}", health::last(failed))))
+            failure => {
+                Err(NotLoaded::Failed(format!("the reload command {}", health::last(failure))))
             }
         }
     }

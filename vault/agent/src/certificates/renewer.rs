@@ -73,7 +73,7 @@ impl Renewals {
 
 impl Renewer {
     pub(crate) fn new(job: &Job, works: watch::Receiver<Arc<Work>>) -> Self {
-        let slot = |(grant, position)| Slot {
+        let to_slot = |(grant, position)| Slot {
             position,
             grant,
             request: Schedule::default(),
@@ -91,7 +91,7 @@ impl Renewer {
             client: Arc::clone(&job.certificates),
             works,
             assigned_revision,
-            slots: job.spec.certificates.iter().cloned().zip(0..).map(slot).collect(),
+            slots: job.spec.certificates.iter().cloned().zip(0..).map(to_slot).collect(),
             held: Vec::new(),
             sent: Vec::new(),
         }
@@ -127,11 +127,11 @@ impl Renewer {
     }
 
     /// Starts renewing the certificates of a task that was started or adopted.
-    pub(crate) fn start(mut self, job: &Job, held: &[HeldCertificate], prober: Prober) -> Renewals {
+    pub(crate) fn start(mut self, job: &Job, certificates: &[HeldCertificate], prober: Prober) -> Renewals {
         let (sender, updates) = mpsc::channel(1);
         let mut running = JoinSet::new();
-        if !held.is_empty() {
-            self.held = held.to_vec();
+        if !certificates.is_empty() {
+            self.held = certificates.to_vec();
             running.spawn(self.run(Notifier::new(job, prober), sender));
         }
         Renewals { updates, running }
@@ -159,43 +159,43 @@ impl Renewer {
             .slots
             .iter()
             .zip(&self.held)
-            .filter(|(slot, held)| slot.is_pending(held, notifier));
+            .filter(|(slot, certificate)| slot.is_pending(certificate, notifier));
         let schedules = pending
             .map(|(slot, _)| &slot.notification)
             .chain(self.slots.iter().map(|slot| &slot.request));
         let pause = schedules.map(Schedule::remaining).fold(CLOCK_CHECK_INTERVAL, Duration::min);
         let task = self.task;
-        let known = self.assigned_revision;
-        let is_new = |work: &Arc<Work>| revision_of(work, task) > known;
+        let last_revision = self.assigned_revision;
+        let is_new = |work: &Arc<Work>| revision_of(work, task) > last_revision;
         tokio::select! {
             biased;
             Ok(work) = self.works.wait_for(is_new) => self.assigned_revision = revision_of(&work, task),
             () = sleep(pause) => return,
         }
-        for (slot, held) in self.slots.iter_mut().zip(&self.held) {
-            if self.assigned_revision > Some(held.revision) {
+        for (slot, certificate) in self.slots.iter_mut().zip(&self.held) {
+            if self.assigned_revision > Some(certificate.revision) {
                 slot.request.make_due();
             }
         }
     }
 
     async fn fetch(&self, slot: &Slot) -> Result<Fetched, Status> {
-        let held = self.held.get(usize::from(slot.position)).map(|held| &held.current);
-        self.client.fetch(&self.team, (self.task, slot.position), &slot.grant, held).await
+        let certificate = self.held.get(usize::from(slot.position)).map(|certificate| &certificate.current);
+        self.client.fetch(&self.team, (self.task, slot.position), &slot.grant, certificate).await
     }
 
     /// Fetches the certificates that are due, and switches all that changed in one step.
     async fn renew(&mut self, notifier: &Notifier, updates: &mpsc::Sender<Update>) {
         let due: Vec<_> =
-            (0..self.held.len()).filter(|at| self.slots[*at].request.is_due()).collect();
-        let responses = join_all(due.iter().map(|at| self.fetch(&self.slots[*at]))).await;
+            (0..self.held.len()).filter(|index| self.slots[*index].request.is_due()).collect();
+        let responses = join_all(due.iter().map(|index| self.fetch(&self.slots[*index]))).await;
         let mut next = self.held.clone();
         let mut changed = Vec::new();
-        for (at, response) in due.iter().zip(&responses) {
+        for (index, response) in due.iter().zip(&responses) {
             if let Ok(fetched) = response
-                && next[*at].update(fetched, self.assigned_revision)
+                && next[*index].update(fetched, self.assigned_revision)
             {
-                changed.push(*at);
+                changed.push(*index);
             }
         }
         let mut switched = Ok(());
@@ -205,20 +205,20 @@ impl Renewer {
         }
         if switched.is_ok() {
             self.held = next;
-            for at in changed {
-                self.slots[at].notification.make_due();
+            for index in changed {
+                self.slots[index].notification.make_due();
                 self.sent.clear();
             }
         }
-        for (at, response) in due.into_iter().zip(responses) {
-            let request = &mut self.slots[at].request;
+        for (index, response) in due.into_iter().zip(responses) {
+            let request = &mut self.slots[index].request;
             let renewed = switched.clone().and(response).and_then(|fetched| {
                 fetched.error.map(Status::failed_precondition).map_or(Ok(fetched.renew_in), Err)
             });
             match renewed {
                 Ok(renew_in) => *request = Schedule::after(renew_in.max(RETRY_FIRST)),
                 Err(status) => {
-                    let expiry = self.held[at].current.expires_at_secs;
+                    let expiry = self.held[index].current.expires_at_secs;
                     let error = format!("cannot renew: {}", status.message());
                     request.fail(error, (!is_outage(&status)).then_some(expiry));
                 }
@@ -229,18 +229,18 @@ impl Renewer {
     /// Sends the notifications that are due. Returns whether any succeeded.
     async fn notify(&mut self, notifier: &mut Notifier) -> bool {
         let mut has_notified = false;
-        for (slot, held) in self.slots.iter_mut().zip(&mut self.held) {
-            if !slot.is_pending(held, notifier) || !slot.notification.is_due() {
+        for (slot, certificate) in self.slots.iter_mut().zip(&mut self.held) {
+            if !slot.is_pending(certificate, notifier) || !slot.notification.is_due() {
                 continue;
             }
             match notifier.notify(&slot.grant, &mut self.sent).await {
                 Ok(()) => {
-                    held.mark_loaded();
+                    certificate.mark_loaded();
                     (slot.notification, has_notified) = (Schedule::default(), true);
                 }
                 Err(NotLoaded::Waiting) => slot.notification = Schedule::after(RETRY_FIRST),
                 Err(NotLoaded::Failed(error)) => {
-                    slot.notification.fail(error, Some(held.previous().expires_at_secs));
+                    slot.notification.fail(error, Some(certificate.previous().expires_at_secs));
                 }
             }
         }
@@ -248,11 +248,11 @@ impl Renewer {
     }
 
     fn report(&mut self) {
-        if let Some(expiry_secs) = self.held.iter().map(|held| held.current.expires_at_secs).min() {
+        if let Some(expiry_secs) = self.held.iter().map(|certificate| certificate.current.expires_at_secs).min() {
             self.client.expiries.lock().insert(self.task, (self.service.clone(), expiry_secs));
         }
-        for (slot, held) in self.slots.iter_mut().zip(&self.held) {
-            slot.report(self.task, Some(held), &self.client);
+        for (slot, certificate) in self.slots.iter_mut().zip(&self.held) {
+            slot.report(self.task, Some(certificate), &self.client);
         }
     }
 }
@@ -264,26 +264,26 @@ impl Drop for Renewer {
 }
 
 impl Slot {
-    fn is_pending(&self, held: &HeldCertificate, notifier: &Notifier) -> bool {
-        !held.is_loaded && notifier.applies_to(&self.grant)
+    fn is_pending(&self, certificate: &HeldCertificate, notifier: &Notifier) -> bool {
+        !certificate.is_loaded && notifier.applies_to(&self.grant)
     }
 
     /// Reports the certificate's status if it has changed.
-    fn report(&mut self, task: TaskId, held: Option<&HeldCertificate>, client: &CertificateClient) {
+    fn report(&mut self, task: TaskId, certificate: Option<&HeldCertificate>, client: &CertificateClient) {
         let error = self.request.error.as_ref().or(self.notification.error.as_ref());
         let report = TaskCertificateReport {
             task,
             position: self.position,
-            serial: held.map(|held| held.current.serial),
-            revision: held.map_or(0, |held| held.revision),
-            loaded_revision: held.map_or(0, |held| held.loaded_revision),
+            serial: certificate.map(|certificate| certificate.current.serial),
+            revision: certificate.map_or(0, |certificate| certificate.revision),
+            loaded_revision: certificate.map_or(0, |certificate| certificate.loaded_revision),
             error: error.cloned().unwrap_or_default(),
         };
         if self.reported.as_ref() == Some(&report) {
             return;
         }
         if let Some(error) = error {
-            let expires_at_secs = held.map(|held| held.current.expires_at_secs);
+            let expires_at_secs = certificate.map(|certificate| certificate.current.expires_at_secs);
             tracing::warn!(%task, certificate = self.grant.target, error, expires_at_secs, "cannot update a task's certificate; retrying");
         }
         client.report(self.reported.insert(report).clone());

@@ -33,8 +33,8 @@ impl Schedule {
     }
 
     pub(super) fn remaining(&self) -> Duration {
-        let Some((steady, wall)) = self.due else { return Duration::ZERO };
-        steady.saturating_duration_since(Instant::now()).min(clock::between(clock::now(), wall))
+        let Some((monotonic, wall)) = self.due else { return Duration::ZERO };
+        monotonic.saturating_duration_since(Instant::now()).min(clock::between(clock::now(), wall))
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -48,18 +48,18 @@ impl Schedule {
     /// Schedules a retry, well before `deadline_secs` if possible. Without a deadline, the retry is
     /// urgent.
     pub(super) fn fail(&mut self, error: String, deadline_secs: Option<u64>) {
-        let left_secs = deadline_secs.unwrap_or(0).saturating_sub(clock::now().secs());
-        let delay = retry_delay(self.failures, Duration::from_secs(left_secs));
+        let remaining_secs = deadline_secs.unwrap_or(0).saturating_sub(clock::now().secs());
+        let delay = retry_delay(self.failures, Duration::from_secs(remaining_secs));
         // Add jitter, so that tasks that failed together do not retry together.
-        let [draw] = entropy::random();
-        let next = Self::after(delay.mul_f64(1.0 - f64::from(draw) / 1024.0));
+        let [jitter] = entropy::random();
+        let next = Self::after(delay.mul_f64(1.0 - f64::from(jitter) / 1024.0));
         *self = Self { failures: self.failures.saturating_add(1), error: Some(error), ..next };
     }
 }
 
-fn retry_delay(earlier_failures: u32, left: Duration) -> Duration {
-    let longest = (left / ATTEMPTS_LEFT_MIN).clamp(URGENT_RETRY_MAX, RENEW_CHECK_INTERVAL);
-    (RETRY_FIRST * 2_u32.saturating_pow(earlier_failures)).min(longest)
+fn retry_delay(earlier_failures: u32, remaining: Duration) -> Duration {
+    let max_delay = (remaining / ATTEMPTS_LEFT_MIN).clamp(URGENT_RETRY_MAX, RENEW_CHECK_INTERVAL);
+    (RETRY_FIRST * 2_u32.saturating_pow(earlier_failures)).min(max_delay)
 }
 
 #[cfg(test)]
@@ -68,11 +68,11 @@ mod tests {
 
     #[test]
     fn retries_back_off_within_the_remaining_lifetime() {
-        for (failures, left_secs, expected) in
+        for (failures, remaining_secs, expected) in
             [(0, 200_000, 1), (3, 200_000, 8), (99, 200_000, 3_600), (99, 1_200, 60), (99, 0, 8)]
         {
-            let delay = retry_delay(failures, Duration::from_secs(left_secs));
-            assert_eq!(delay.as_secs(), expected, "{failures} {left_secs}");
+            let delay = retry_delay(failures, Duration::from_secs(remaining_secs));
+            assert_eq!(delay.as_secs(), expected, "{failures} {remaining_secs}");
         }
     }
 }

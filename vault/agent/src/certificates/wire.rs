@@ -73,8 +73,8 @@ pub fn parse_request(
     address: Option<IpAddr>,
 ) -> Result<TaskCertificateRequest, Status> {
     if request.csr.len() > CSR_BYTES_MAX {
-        let text = format!("a signing request may have at most {CSR_BYTES_MAX} bytes");
-        return Err(Status::invalid_argument(text));
+        let message = format!("a signing request may have at most {CSR_BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(message));
     }
     let (task, position) = parse_grant(&request.task_id, request.position)?;
     Ok(TaskCertificateRequest {
@@ -101,7 +101,7 @@ pub fn response_to(response: TaskCertificate) -> swarmkit::TaskCertificateRespon
 }
 
 fn parse_response(response: swarmkit::TaskCertificateResponse) -> Result<TaskCertificate, Status> {
-    let key = response.key.map(|key| Guarded::filled(key.len(), |room| room.copy_from_slice(&key)));
+    let key = response.key.map(|key| Guarded::filled(key.len(), |buffer| buffer.copy_from_slice(&key)));
     Ok(TaskCertificate {
         serial: Serial::from_bytes(&response.serial).ok_or_else(|| invalid("serial number"))?,
         chain: response.chain,
@@ -129,8 +129,8 @@ pub fn parse_reports(
     reports: Vec<swarmkit::TaskCertificateReport>,
 ) -> Result<Vec<TaskCertificateReport>, Status> {
     if reports.len() > REPORTS_MAX {
-        let text = format!("a call may report at most {REPORTS_MAX} certificates");
-        return Err(Status::invalid_argument(text));
+        let message = format!("a call may report at most {REPORTS_MAX} certificates");
+        return Err(Status::invalid_argument(message));
     }
     let parse = |report: swarmkit::TaskCertificateReport| {
         let (task, position) = parse_grant(&report.task_id, report.position)?;

@@ -40,11 +40,11 @@ pub(super) fn is_stranded(container: &InspectedContainer, was_refused: bool) -> 
     // The engine keeps a container's last error across reboots. At each boot it retries the
     // containers that have run before, so an error about not reaching this daemon must be recent.
     // An error that this daemon returned may be from before the reboot.
-    let is_ours = error.contains(super::UNAVAILABLE);
+    let is_our_error = error.contains(super::UNAVAILABLE);
     let was_unreachable = status == "exited"
         && (error.contains(&format!("plugin \"{DRIVER}\""))
             || error.contains(&format!("{DRIVER}.sock")));
-    container.always_restarts() && !running && if is_ours { was_refused } else { was_unreachable }
+    container.always_restarts() && !running && if is_our_error { was_refused } else { was_unreachable }
 }
 
 /// Finds a container's ID in a `cgroup` file: `/docker/ID` or `/system.slice/docker-ID.scope`. Uses
@@ -94,17 +94,17 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
         user.id
     };
     let inspect = async || engine.inspect(&id).await.map_err(|error| chain(&error));
-    let first = inspect().await?;
-    let since = Instant::now();
+    let initial = inspect().await?;
+    let start = Instant::now();
     while Instant::now() < deadline {
-        let now = inspect().await?;
-        if now.state.status != "running" || now.state.started_at != first.state.started_at {
+        let current = inspect().await?;
+        if current.state.status != "running" || current.state.started_at != initial.state.started_at {
             return Err(format!("{EXITED}; see: docker logs {}", user.name));
         }
-        match now.health() {
+        match current.health() {
             "unhealthy" => return Err("it is unhealthy".to_owned()),
-            "healthy" if since.elapsed() >= RESTART_SETTLE => {
-                return Ok((id.clone(), now.state.started_at));
+            "healthy" if start.elapsed() >= RESTART_SETTLE => {
+                return Ok((id.clone(), current.state.started_at));
             }
             _ => sleep(RESTART_CHECK_EVERY).await,
         }
@@ -116,12 +116,12 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
 /// both containers running.
 async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Result<String, String> {
     let list = async || engine.users_of(DRIVER, &user.volumes).await.map_err(|error| chain(&error));
-    let known: Vec<String> = list().await?.into_iter().map(|one| one.id).collect();
+    let existing_ids: Vec<String> = list().await?.into_iter().map(|container| container.id).collect();
     engine.order(&user.id, "stop").await.map_err(|error| chain(&error))?;
-    let is_replacement = |one: &VolumeUser| {
-        one.swarm_service() == user.swarm_service()
-            && one.state != "created"
-            && !known.contains(&one.id)
+    let is_replacement = |container: &VolumeUser| {
+        container.swarm_service() == user.swarm_service()
+            && container.state != "created"
+            && !existing_ids.contains(&container.id)
     };
     while Instant::now() < deadline {
         if let Some(replacement) = list().await?.into_iter().find(is_replacement) {
@@ -140,29 +140,29 @@ mod tests {
 
     #[test]
     fn a_container_cannot_pose_as_another() {
-        let own = "a".repeat(64);
-        let other = "b".repeat(64);
+        let id = "a".repeat(64);
+        let other_id = "b".repeat(64);
         for groups in [
-            format!("0::/docker/{own}/{other}\n"),
-            format!("0::/system.slice/docker-{own}.scope\n"),
+            format!("0::/docker/{id}/{other_id}\n"),
+            format!("0::/system.slice/docker-{id}.scope\n"),
         ] {
-            assert_eq!(container_in(&groups), Some(own.as_str()));
+            assert_eq!(container_in(&groups), Some(id.as_str()));
         }
         assert_eq!(container_in("0::/user.slice\n"), None);
     }
 
     #[test]
     fn only_containers_with_failed_volume_mounts_are_started_again() {
-        let ours = format!("VolumeDriver.Mount: volume shop {}: locked", super::super::UNAVAILABLE);
-        let absent = "error looking up volume plugin coffer: plugin \"coffer\" not found";
+        let our_error = format!("VolumeDriver.Mount: volume shop {}: locked", super::super::UNAVAILABLE);
+        let no_plugin_error = "error looking up volume plugin coffer: plugin \"coffer\" not found";
         for (status, policy, error, was_refused, expected) in [
-            ("exited", "always", ours.as_str(), true, true),
-            ("exited", "unless-stopped", absent, false, true),
-            ("exited", "unless-stopped", &ours, false, false),
+            ("exited", "always", our_error.as_str(), true, true),
+            ("exited", "unless-stopped", no_plugin_error, false, true),
+            ("exited", "unless-stopped", &our_error, false, false),
             ("exited", "unless-stopped", "", true, false),
-            ("exited", "on-failure", &ours, true, false),
+            ("exited", "on-failure", &our_error, true, false),
             ("exited", "always", "port is already allocated", true, false),
-            ("created", "always", absent, false, false),
+            ("created", "always", no_plugin_error, false, false),
         ] {
             let container = serde_json::from_value(json!({
                 "State": {"Status": status, "Running": false, "Error": error},

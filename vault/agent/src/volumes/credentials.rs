@@ -138,9 +138,9 @@ impl Drop for PendingConnection {
 
 /// Refuses the connections that were pending when the previous daemon was killed, because it may
 /// have written a partial response.
-pub fn refuse_inherited(kept: &mut Vec<SavedDescriptors>, supervisor: &SupervisorClient) {
+pub fn refuse_inherited(saved: &mut Vec<SavedDescriptors>, supervisor: &SupervisorClient) {
     for SavedDescriptors { key, files, .. } in
-        kept.extract_if(.., |one| one.key.starts_with(SUPERVISOR_KEY_PREFIX))
+        saved.extract_if(.., |entry| entry.key.starts_with(SUPERVISOR_KEY_PREFIX))
     {
         tracing::warn!(
             "a systemd unit was waiting for a secret when cofferd was killed: start it again"
@@ -169,15 +169,15 @@ pub fn serve(
     let handler = move |stream: UnixStream| {
         let peer = stream.peer_cred().map_or((u32::MAX, None), |peer| (peer.uid(), peer.pid()));
         let address = stream.peer_addr().ok();
-        let asked = address.and_then(|address| parse_address(address.as_abstract_name()?));
+        let request = address.and_then(|address| parse_address(address.as_abstract_name()?));
         // Wrap the stream right away, so that dropping it sends a refusal instead of just closing
         // it.
-        let waiting =
+        let connection =
             stream.into_std().map(|stream| PendingConnection::new(stream, supervisor.clone()));
         let volumes = Arc::clone(&volumes);
         async move {
-            if let Ok(waiting) = waiting {
-                respond(waiting, peer, asked, &volumes).await;
+            if let Ok(connection) = connection {
+                respond(connection, peer, request, &volumes).await;
             }
         }
     };
@@ -186,28 +186,28 @@ pub fn serve(
 }
 
 async fn respond(
-    waiting: PendingConnection,
+    connection: PendingConnection,
     (uid, pid): (u32, Option<i32>),
-    asked: Option<CredentialRequest>,
+    request: Option<CredentialRequest>,
     volumes: &Volumes,
 ) {
     let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
-    let found = match &asked {
+    let result = match &request {
         // The UID is relative to the daemon's user namespace, so root in another namespace does not
         // qualify.
         _ if uid != 0 => Err(CredentialError::NotRoot(uid)),
         None => Err(CredentialError::NoUnit),
-        Some(asked) => volumes.credential(asked, pid).await,
+        Some(request) => volumes.credential(request, pid).await,
     };
-    let (unit, id) = asked.map(|asked| (asked.unit, asked.id)).unzip();
-    match found {
-        Ok((open, file)) => {
+    let (unit, id) = request.map(|request| (request.unit, request.id)).unzip();
+    match result {
+        Ok((details, file)) => {
             // Record the open first. The client process exits once it has the response, after which
             // its executable cannot be looked up.
-            volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..open });
+            volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..details });
             volumes.save_ledger();
             volumes.changed.notify_one();
-            waiting.respond(file.content.expose());
+            connection.respond(file.content.expose());
             tracing::info!(unit, credential = id, "a systemd unit read a secret");
         }
         Err(error) => {
@@ -227,10 +227,10 @@ impl Volumes {
     /// then on, the unit counts as holding that version.
     async fn credential(
         &self,
-        asked: &CredentialRequest,
+        request: &CredentialRequest,
         pid: u32,
     ) -> Result<(OpenDetails, File), CredentialError> {
-        let service = asked.service()?;
+        let service = request.service()?;
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
         let inner = &mut *self.inner.lock();
@@ -242,24 +242,24 @@ impl Volumes {
             });
         };
         let missing =
-            || CredentialError::NoSecret { service: name.to_owned(), id: asked.id.clone() };
-        let (mut file, mut held) = source.credential(&asked.id).ok_or_else(missing)?;
+            || CredentialError::NoSecret { service: name.to_owned(), id: request.id.clone() };
+        let (mut file, mut held) = source.credential(&request.id).ok_or_else(missing)?;
         if source.is_certificate(file) {
-            let start = inner.ledger.starts.entry(asked.unit.clone()).or_default();
+            let start = inner.ledger.starts.entry(request.unit.clone()).or_default();
             let version = start.pin(pid, file.name.as_str(), file.version);
             let pinned =
-                sources.iter().find_map(|one| one.certificate_credential(&asked.id, version));
+                sources.iter().find_map(|source| source.certificate_credential(&request.id, version));
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
         }
-        let open = OpenDetails {
-            reader: format!("unit {}", asked.unit),
+        let details = OpenDetails {
+            reader: format!("unit {}", request.unit),
             ..source.open_of(file).ok_or_else(missing)?
         };
         let file = file.clone();
         let load = Record { name: name.to_owned(), held, note: String::new() };
-        inner.ledger.loads.insert((asked.unit.clone(), asked.id.clone()), load);
-        *inner.loads_counted.entry(asked.unit.clone()).or_default() += 1;
-        Ok((open, file))
+        inner.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
+        *inner.loads_counted.entry(request.unit.clone()).or_default() += 1;
+        Ok((details, file))
     }
 }
 
@@ -277,12 +277,12 @@ mod tests {
 
     #[test]
     fn only_unit_addresses_are_parsed() {
-        let asked = |unit: &str, id: &str| {
+        let request = |unit: &str, id: &str| {
             Some(CredentialRequest { unit: unit.to_owned(), id: id.to_owned() })
         };
         for (address, expected) in [
-            (&b"7f/unit/shop.service/pw"[..], asked("shop.service", "pw")),
-            (b"7f/unit/shop@a-1.service/tls key", asked("shop@a-1.service", "tls key")),
+            (&b"7f/unit/shop.service/pw"[..], request("shop.service", "pw")),
+            (b"7f/unit/shop@a-1.service/tls key", request("shop@a-1.service", "tls key")),
             (b"", None),
             (b"7f/unit/shop.service", None),
             (b"7f/unit/shop.service/pw/x", None),
@@ -306,14 +306,14 @@ mod tests {
             ("-.mount", None),
             ("", None),
         ] {
-            let asked = CredentialRequest { unit: unit.to_owned(), id: String::new() };
-            let service = asked.service().ok();
+            let request = CredentialRequest { unit: unit.to_owned(), id: String::new() };
+            let service = request.service().ok();
             assert_eq!(service.as_ref().map(ServiceName::as_str), expected, "{unit}");
         }
     }
 
     fn file(name: &str, value: &[u8]) -> File {
-        let content = Guarded::filled(value.len(), |room| room.copy_from_slice(value)).unwrap();
+        let content = Guarded::filled(value.len(), |buffer| buffer.copy_from_slice(value)).unwrap();
         File {
             name: FileName::parse(name).unwrap(),
             uid: 0,
@@ -329,43 +329,43 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unit_waits_then_gets_secret_from_newest_task() {
-        let folder = coffer_testkit::folder();
-        let volumes = volumes_in(folder.path());
-        let asked =
+        let dir = coffer_testkit::folder();
+        let volumes = volumes_in(dir.path());
+        let request =
             |id: &str| CredentialRequest { unit: "shop.service".to_owned(), id: id.to_owned() };
-        let begun = Instant::now();
-        let found = volumes.credential(&asked("pw"), 1).await;
-        assert!(matches!(found, Err(CredentialError::Unknown)));
-        assert_eq!(begun.elapsed().as_secs(), TASK_WAIT_TIMEOUT.as_secs());
+        let start = Instant::now();
+        let result = volumes.credential(&request("pw"), 1).await;
+        assert!(matches!(result, Err(CredentialError::Unknown)));
+        assert_eq!(start.elapsed().as_secs(), TASK_WAIT_TIMEOUT.as_secs());
         volumes.assign(BTreeSet::new());
-        let found = volumes.credential(&asked("pw"), 1).await;
-        assert!(matches!(found, Err(CredentialError::NoTask(_))));
-        assert!(begun.elapsed() < TASK_WAIT_TIMEOUT + Duration::from_secs(5));
+        let result = volumes.credential(&request("pw"), 1).await;
+        assert!(matches!(result, Err(CredentialError::NoTask(_))));
+        assert!(start.elapsed() < TASK_WAIT_TIMEOUT + Duration::from_secs(5));
         for (number, value) in [(1, b"one"), (2, b"two")] {
             volumes.publish("shop", source(number, vec![file("pw", value)]));
-            let (_, file) = volumes.credential(&asked("pw"), 1).await.ok().unwrap();
+            let (_, file) = volumes.credential(&request("pw"), 1).await.ok().unwrap();
             assert_eq!(file.content.expose(), value);
         }
-        let found = volumes.credential(&asked("other"), 1).await;
-        assert!(matches!(found, Err(CredentialError::NoSecret { .. })));
+        let result = volumes.credential(&request("other"), 1).await;
+        assert!(matches!(result, Err(CredentialError::NoSecret { .. })));
     }
 
-    /// Runs `what` on a connection, and returns the bytes that systemd would read.
-    fn read_of(what: impl FnOnce(PendingConnection)) -> Vec<u8> {
-        let (near, mut far) = net::UnixStream::pair().unwrap();
-        let reading = std::thread::spawn(move || {
-            let mut read = Vec::new();
-            far.read_to_end(&mut read).unwrap();
-            read
+    /// Runs `action` on a connection, and returns the bytes that systemd would read.
+    fn read_of(action: impl FnOnce(PendingConnection)) -> Vec<u8> {
+        let (server, mut client) = net::UnixStream::pair().unwrap();
+        let reader = std::thread::spawn(move || {
+            let mut bytes = Vec::new();
+            client.read_to_end(&mut bytes).unwrap();
+            bytes
         });
-        what(PendingConnection::new(near, SupervisorClient::default()));
-        reading.join().unwrap()
+        action(PendingConnection::new(server, SupervisorClient::default()));
+        reader.join().unwrap()
     }
 
     #[test]
     fn dropped_connection_sends_an_oversized_credential() {
-        assert_eq!(read_of(|waiting| waiting.respond(b"value")), b"value");
-        let refused = read_of(drop);
-        assert!(refused.len() > 1 << 20 && refused.starts_with(REFUSAL), "{}", refused.len());
+        assert_eq!(read_of(|connection| connection.respond(b"value")), b"value");
+        let refusal = read_of(drop);
+        assert!(refusal.len() > 1 << 20 && refusal.starts_with(REFUSAL), "{}", refusal.len());
     }
 }

@@ -79,9 +79,9 @@ impl UnitStart {
 }
 
 impl VolumeVersions {
-    pub(super) fn change(&mut self, now: Vec<HeldVersion>, at_secs: u64) {
-        if now != self.now {
-            self.before = std::mem::replace(&mut self.now, now);
+    pub(super) fn change(&mut self, versions: Vec<HeldVersion>, at_secs: u64) {
+        if versions != self.now {
+            self.before = std::mem::replace(&mut self.now, versions);
             self.changed_secs = at_secs;
         }
     }
@@ -101,7 +101,7 @@ impl Ledger {
     pub(super) fn load(path: &Path) -> io::Result<Self> {
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            read => read?,
+            result => result?,
         };
         Ok(serde_json::from_slice(&bytes)?)
     }
@@ -114,9 +114,9 @@ impl Ledger {
                 _ => Err(error),
             });
         }
-        let draft = path.with_added_extension("new");
-        fs::write(&draft, serde_json::to_vec(self)?)?;
-        fs::rename(draft, path)
+        let temp_path = path.with_added_extension("new");
+        fs::write(&temp_path, serde_json::to_vec(self)?)?;
+        fs::rename(temp_path, path)
     }
 }
 
@@ -126,12 +126,12 @@ mod pairs {
 
     type Records = BTreeMap<(String, String), Record>;
 
-    pub(super) fn serialize<S: Serializer>(all: &Records, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(all)
+    pub(super) fn serialize<S: Serializer>(records: &Records, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(records)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Records, D::Error> {
-        Vec::deserialize(from).map(Records::from_iter)
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Records, D::Error> {
+        Vec::deserialize(deserializer).map(Records::from_iter)
     }
 }
 
@@ -141,18 +141,18 @@ mod versions {
 
     use super::{Deserialize, Deserializer, HeldVersion, ObjectId, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(all: &[HeldVersion], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(all.iter().map(|one| (one.object.as_str(), one.version, one.is_standby)))
+    pub(super) fn serialize<S: Serializer>(versions: &[HeldVersion], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(versions.iter().map(|version| (version.object.as_str(), version.version, version.is_standby)))
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(
-        from: D,
+        deserializer: D,
     ) -> Result<Vec<HeldVersion>, D::Error> {
         let parse = |(id, version, is_standby): (String, u32, bool)| {
             let object = ObjectId::parse(&id).map_err(D::Error::custom)?;
             Ok(HeldVersion { object, version, is_standby })
         };
-        Vec::deserialize(from)?.into_iter().map(parse).collect()
+        Vec::deserialize(deserializer)?.into_iter().map(parse).collect()
     }
 }
 
@@ -170,12 +170,12 @@ mod tests {
 
     #[test]
     fn container_holds_the_versions_current_at_its_start() {
-        let mut shown = VolumeVersions::default();
-        shown.change(version(1), 100);
-        assert_eq!(shown.at(100), version(1));
-        shown.change(version(2), 200);
-        shown.change(version(2), 300);
-        assert_eq!([199, 201, 202].map(|secs| shown.at(secs)[0].version), [1, 1, 2]);
+        let mut versions = VolumeVersions::default();
+        versions.change(version(1), 100);
+        assert_eq!(versions.at(100), version(1));
+        versions.change(version(2), 200);
+        versions.change(version(2), 300);
+        assert_eq!([199, 201, 202].map(|secs| versions.at(secs)[0].version), [1, 1, 2]);
     }
 
     #[test]
@@ -195,16 +195,16 @@ mod tests {
     #[test]
     fn a_ledger_survives_a_round_trip() {
         let record = Record { name: "a".into(), held: version(3), note: "b".into() };
-        let keyed = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record.clone())]);
+        let records = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record.clone())]);
         let ledger = Ledger {
             shown: [(
                 "e".into(),
                 VolumeVersions { now: version(2), before: version(1), changed_secs: 9 },
             )]
             .into(),
-            loads: keyed.clone(),
+            loads: records.clone(),
             starts: [("h".into(), UnitStart::default())].into(),
-            containers: keyed,
+            containers: records,
             failures: [("f".into(), record)].into(),
             failed_mounts: ["g".into()].into(),
         };

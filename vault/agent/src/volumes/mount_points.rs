@@ -18,8 +18,8 @@ const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(Moun
 const OPTIONS: &std::ffi::CStr = c"mode=0700,size=1m";
 
 /// Returns the name and writable directory of each existing volume.
-pub(super) fn existing(folder: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
-    let entries = match fs::read_dir(folder.join(OWN)) {
+pub(super) fn existing(dir: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
+    let entries = match fs::read_dir(dir.join(OWN)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -33,71 +33,71 @@ pub(super) fn existing(folder: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
 }
 
 /// Mounts a volume where the next daemon will find it.
-pub(super) fn mount_for_daemon(folder: &Path, name: &str, root: BorrowedFd<'_>) -> io::Result<()> {
-    attach(folder, &folder.join(OWN).join(name), root)
+pub(super) fn mount_for_daemon(dir: &Path, name: &str, root: BorrowedFd<'_>) -> io::Result<()> {
+    attach(dir, &dir.join(OWN).join(name), root)
 }
 
-pub(super) fn engine_path(folder: &Path, name: &str) -> PathBuf {
-    folder.join(SHOWN).join(name)
+pub(super) fn engine_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join(SHOWN).join(name)
 }
 
 /// Mounts a volume in the engine's mount namespace, which may differ from ours.
 pub(super) fn mount_for_engine(
-    folder: &Path,
+    dir: &Path,
     name: &str,
     tree: &OwnedFd,
-    engine: i32,
+    engine_pid: i32,
 ) -> io::Result<PathBuf> {
-    let place = engine_path(folder, name);
-    let theirs: OwnedFd = fs::File::open(format!("/proc/{engine}/ns/mnt"))?.into();
-    let shown = std::thread::scope(|scope| {
-        let showing = scope.spawn(|| {
+    let mount_point = engine_path(dir, name);
+    let namespace: OwnedFd = fs::File::open(format!("/proc/{engine_pid}/ns/mnt"))?.into();
+    let result = std::thread::scope(|scope| {
+        let mounter = scope.spawn(|| {
             // A thread cannot switch mount namespaces while it shares its root and working
             // directory with other threads.
             unshare_mounts()?;
-            move_into_link_name_space(theirs.as_fd(), Some(LinkNameSpaceType::Mount))?;
-            let there = rustix::fs::stat(&place).map(|there| there.st_dev);
-            if there == rustix::fs::fstat(tree).map(|wanted| wanted.st_dev) {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+            let mounted_device = rustix::fs::stat(&mount_point).map(|stat| stat.st_dev);
+            if mounted_device == rustix::fs::fstat(tree).map(|stat| stat.st_dev) {
                 // Leave the existing mount alone, because a container may be about to use it.
                 return Ok(());
             }
             // Unmount anything else at this path, since it belongs to a removed volume. Containers
             // have their own mounts, so they are unaffected.
-            rustix::mount::unmount(&place, UnmountFlags::DETACH).ok();
-            attach(folder, &place, tree.as_fd())
+            rustix::mount::unmount(&mount_point, UnmountFlags::DETACH).ok();
+            attach(dir, &mount_point, tree.as_fd())
         });
-        showing.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+        mounter.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
     });
-    shown.map(|()| place)
+    result.map(|()| mount_point)
 }
 
-pub(super) fn unmount_volume(folder: &Path, name: &str) {
-    for place in [folder.join(OWN).join(name), engine_path(folder, name)] {
+pub(super) fn unmount_volume(dir: &Path, name: &str) {
+    for mount_point in [dir.join(OWN).join(name), engine_path(dir, name)] {
         // Ignore errors. Either mount may be missing or in another namespace, and the volume is
         // already empty.
-        rustix::mount::unmount(&place, UnmountFlags::DETACH).ok();
-        fs::remove_dir(&place).ok();
+        rustix::mount::unmount(&mount_point, UnmountFlags::DETACH).ok();
+        fs::remove_dir(&mount_point).ok();
     }
     // Remove the parent tmpfs along with the last volume.
-    if fs::read_dir(folder.join(OWN)).is_ok_and(|mut existing| existing.next().is_none()) {
-        rustix::mount::unmount(folder, UnmountFlags::DETACH).ok();
-        fs::remove_dir(folder).ok();
+    if fs::read_dir(dir.join(OWN)).is_ok_and(|mut existing| existing.next().is_none()) {
+        rustix::mount::unmount(dir, UnmountFlags::DETACH).ok();
+        fs::remove_dir(dir).ok();
     }
 }
 
-fn attach(folder: &Path, place: &Path, tree: BorrowedFd<'_>) -> io::Result<()> {
-    let room = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+fn attach(dir: &Path, mount_point: &Path, tree: BorrowedFd<'_>) -> io::Result<()> {
+    let create_dir = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     // This directory exists only after the tmpfs has been mounted.
-    if !folder.join(OWN).exists() {
-        room(folder)?;
-        rustix::mount::mount("tmpfs", folder, "tmpfs", INERT, OPTIONS)?;
-        room(&folder.join(OWN))?;
+    if !dir.join(OWN).exists() {
+        create_dir(dir)?;
+        rustix::mount::mount("tmpfs", dir, "tmpfs", INERT, OPTIONS)?;
+        create_dir(&dir.join(OWN))?;
     }
     // Make the mount private, or the secrets would propagate to every namespace that receives this
     // host's mounts. This is repeated each time, because a copy of the mount in another namespace
     // may not be private yet.
-    rustix::mount::mount_change(folder, MountPropagationFlags::PRIVATE)?;
-    room(place)?;
+    rustix::mount::mount_change(dir, MountPropagationFlags::PRIVATE)?;
+    create_dir(mount_point)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    Ok(rustix::mount::move_mount(tree, "", CWD, place, flags)?)
+    Ok(rustix::mount::move_mount(tree, "", CWD, mount_point, flags)?)
 }

@@ -57,10 +57,10 @@ impl Observer {
         // reader's lease.
         let file_flags = EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK;
         let group = Arc::new(Fanotify::init(flags, file_flags)?);
-        let own = Arc::clone(&group);
+        let thread_group = Arc::clone(&group);
         thread::Builder::new()
             .name("volume-opens".to_owned())
-            .spawn(move || listen(&own, &volumes))?;
+            .spawn(move || listen(&thread_group, &volumes))?;
         Ok(Self(group))
     }
 
@@ -96,7 +96,7 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     // Read this last: success proves that the process was still alive during the lookups above.
     let program = program_of(pid);
-    let Some(what) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat)) else {
+    let Some(details) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat)) else {
         return;
     };
     let origin = match container_in(&groups) {
@@ -104,14 +104,14 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
         None if !program.is_empty() => Origin::Host,
         None => Origin::Mount(mount_of(file).unwrap_or(0)),
     };
-    let detailed = OpenDetails { pid, uid: uid.unwrap_or(what.uid), program, ..what.clone() };
+    let detailed = OpenDetails { pid, uid: uid.unwrap_or(details.uid), program, ..details.clone() };
     let pending = &mut *volumes.pending.lock();
     if let (Origin::Mount(mount), Ok(pin)) = (&origin, file.try_clone_to_owned()) {
         pending.pins.entry(*mount).or_insert(pin);
     }
-    let what = if pending.opens.len() < PENDING_MAX { detailed } else { what };
+    let details = if pending.opens.len() < PENDING_MAX { detailed } else { details };
     volumes.opened.notify_one();
-    pending.opens.entry((origin, what)).or_insert_with(|| (clock::now(), 0)).1 += 1;
+    pending.opens.entry((origin, details)).or_insert_with(|| (clock::now(), 0)).1 += 1;
 }
 
 /// Writes the observed opens to the audit log along with their container names. Never returns.
@@ -136,10 +136,10 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
         }
         // Keep the previous round's names, in case a container was just removed.
         let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
-        let before: BTreeMap<String, String> = std::mem::replace(&mut names, latest);
-        for ((origin, what), (at, times)) in opens {
+        let previous_names: BTreeMap<String, String> = std::mem::replace(&mut names, latest);
+        for ((origin, details), (timestamp, count)) in opens {
             let name = match &origin {
-                Origin::Container(id) => names.get(id).or_else(|| before.get(id)).or(Some(id)),
+                Origin::Container(id) => names.get(id).or_else(|| previous_names.get(id)).or(Some(id)),
                 Origin::Mount(mount) => mounts.get(mount).copied(),
                 Origin::Host => None,
             };
@@ -148,7 +148,7 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
                 None if origin == Origin::Host => "host process".to_owned(),
                 None => "unidentified process".to_owned(),
             };
-            volumes.opens.record_earlier(at, OpenDetails { reader, ..what }, times);
+            volumes.opens.record_earlier(timestamp, OpenDetails { reader, ..details }, count);
         }
         drop(pins);
         sleep(RECORD_EVERY).await;

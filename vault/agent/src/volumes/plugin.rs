@@ -44,9 +44,9 @@ impl Drop for ListenerGuard {
 }
 
 /// Serves the driver on a socket in the engine's plugin directory.
-pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
-    std::fs::create_dir_all(folder)?;
-    let path = folder.join(SOCKET);
+pub(super) fn serve(dir: &Path, volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
+    std::fs::create_dir_all(dir)?;
+    let path = dir.join(SOCKET);
     let socket = listen(&path)?;
     tracing::info!(socket = %path.display(), "serving secrets volumes to the Docker Engine");
     let handler = move |stream| serve_connection(stream, Arc::clone(&volumes));
@@ -93,17 +93,17 @@ pub(super) async fn accept<Handler>(
 
 async fn serve_connection(stream: UnixStream, volumes: Arc<Volumes>) {
     // Get the engine's PID, because volumes are mounted in the engine's mount namespace.
-    let Some(engine) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
+    let Some(engine_pid) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
     let service = service_fn(move |request| {
         let volumes = Arc::clone(&volumes);
-        async move { Ok::<_, Infallible>(respond(&volumes, engine, request).await) }
+        async move { Ok::<_, Infallible>(respond(&volumes, engine_pid, request).await) }
     });
-    let served = http1::Builder::new()
+    let result = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_DEADLINE)
         .serve_connection(TokioIo::new(stream), service)
         .await;
-    if let Err(error) = served {
+    if let Err(error) = result {
         tracing::debug!(%error, "a connection from the Docker Engine failed");
     }
 }
@@ -137,22 +137,22 @@ struct VolumeEntry {
     mountpoint: PathBuf,
 }
 
-async fn respond(volumes: &Volumes, engine: i32, request: Request<Incoming>) -> Response<String> {
+async fn respond(volumes: &Volumes, engine_pid: i32, request: Request<Incoming>) -> Response<String> {
     let call = request.uri().path().trim_start_matches('/').to_owned();
     let body = unix::read(request.into_body()).await.ok();
     let request = body.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-    let result = dispatch(volumes, engine, &call, &request).await;
+    let result = dispatch(volumes, engine_pid, &call, &request).await;
     let body =
         result.unwrap_or_else(|error| VolumeResponse::Err(coffer_os::error_chain::chain(&error)));
     let mut response = Response::new(serde_json::to_string(&body).expect("volume paths are UTF-8"));
-    let kind = hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
-    response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
+    let content_type = hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
+    response.headers_mut().insert(hyper::header::CONTENT_TYPE, content_type);
     response
 }
 
 async fn dispatch(
     volumes: &Volumes,
-    engine: i32,
+    engine_pid: i32,
     call: &str,
     request: &VolumeRequest,
 ) -> Result<VolumeResponse, VolumeError> {
@@ -172,11 +172,11 @@ async fn dispatch(
         "VolumeDriver.Get" => entry(name).map(VolumeResponse::Volume),
         "VolumeDriver.Path" => volumes.path(name).map(VolumeResponse::Mountpoint),
         "VolumeDriver.List" => {
-            let all: Result<_, _> = volumes.names().iter().map(|name| entry(name)).collect();
-            all.map(VolumeResponse::Volumes)
+            let entries: Result<_, _> = volumes.names().iter().map(|name| entry(name)).collect();
+            entries.map(VolumeResponse::Volumes)
         }
         "VolumeDriver.Mount" => {
-            let mountpoint = volumes.mount(name, engine).await?;
+            let mountpoint = volumes.mount(name, engine_pid).await?;
             volumes.changed.notify_one();
             Ok(VolumeResponse::Mountpoint(mountpoint))
         }

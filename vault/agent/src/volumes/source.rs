@@ -43,8 +43,8 @@ pub(super) struct Volume {
 impl Source {
     /// Returns the files' versions, sorted.
     pub(super) fn held(&self) -> Vec<HeldVersion> {
-        let held = self.files.iter().filter_map(|file| self.version_of(file));
-        held.collect::<BTreeSet<_>>().into_iter().collect()
+        let versions = self.files.iter().filter_map(|file| self.version_of(file));
+        versions.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn version_of(&self, file: &File) -> Option<HeldVersion> {
@@ -60,9 +60,9 @@ impl Source {
         if file.inputs_hash == 0 || self.is_certificate(file) {
             return Some((file, vec![self.version_of(file)?]));
         }
-        let mut held = self.held();
-        held.retain(|held| held.object != self.service.object());
-        Some((file, held))
+        let mut versions = self.held();
+        versions.retain(|version| version.object != self.service.object());
+        Some((file, versions))
     }
 
     /// Returns a file from a given version of a certificate, if the task still has that version.
@@ -118,8 +118,8 @@ impl Volume {
         opens: &OpenLog,
     ) -> io::Result<()> {
         if self.is_observed.is_none() {
-            let observed = observer.map(|observer| observer.observe(self.files.root()));
-            self.is_observed = Some(matches!(observed, Some(Ok(()))));
+            let result = observer.map(|observer| observer.observe(self.files.root()));
+            self.is_observed = Some(matches!(result, Some(Ok(()))));
             if !self.is_empty {
                 source.note_gap(opens, "the volume stayed readable while cofferd was not running");
             }

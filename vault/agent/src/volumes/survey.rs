@@ -44,17 +44,17 @@ pub(super) struct TrackedConsumer {
 impl Survey {
     pub(super) async fn refresh(&mut self, volumes: &Arc<Volumes>) {
         if volumes.serves_docker() {
-            let asked = timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh_containers(volumes)).await;
-            let error = asked.unwrap_or_else(|_| Err("timed out".to_owned())).err();
+            let result = timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh_containers(volumes)).await;
+            let error = result.unwrap_or_else(|_| Err("timed out".to_owned())).err();
             self.engine_error = error.map(|error| format!("cannot query Docker: {error}"));
         }
         self.systemd_error = self.refresh_units(volumes).await.err();
     }
 
     async fn refresh_containers(&mut self, volumes: &Volumes) -> Result<(), String> {
-        let listed = volumes.containers().await.map_err(|error| chain(&error))?;
+        let users = volumes.containers().await.map_err(|error| chain(&error))?;
         let mut inspected = BTreeMap::new();
-        for user in listed.iter().filter(|user| user.is_alive()) {
+        for user in users.iter().filter(|user| user.is_alive()) {
             if user.has_bad_label()
                 && !self.containers.get(&user.id).is_some_and(VolumeUser::is_alive)
             {
@@ -68,11 +68,11 @@ impl Survey {
                 inspected.extend(details.ok().map(|details| (user.id.clone(), details)));
             }
         }
-        self.containers = listed.into_iter().map(|user| (user.id.clone(), user)).collect();
+        self.containers = users.into_iter().map(|user| (user.id.clone(), user)).collect();
         self.inspected = inspected;
         let ledger = &mut volumes.inner.lock().ledger;
-        let alive = self.containers.values().filter(|user| user.is_alive());
-        let mounts = alive.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
+        let live_users = self.containers.values().filter(|user| user.is_alive());
+        let mounts = live_users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
         let records = mounts.map(|(user, volume)| {
             let key = (user.id.clone(), volume.clone());
             let record = self.record_of(user, &key, ledger);
@@ -86,22 +86,22 @@ impl Survey {
     /// assumed to use the versions it started with until it is signaled or restarted.
     fn record_of(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
         let name = user.name.clone();
-        let known = ledger.containers.get(key);
+        let existing = ledger.containers.get(key);
         let Some(details) = self.inspected.get(&user.id) else {
-            return Record { name, ..known.cloned().unwrap_or_default() };
+            return Record { name, ..existing.cloned().unwrap_or_default() };
         };
-        let at_start = || {
+        let versions_at_start = || {
             ledger
                 .shown
                 .get(&key.1)
-                .map(|shown| shown.at(super::containers::started_secs(details)).to_vec())
+                .map(|versions| versions.at(super::containers::started_secs(details)).to_vec())
         };
-        let held = known
-            .filter(|known| known.note == details.state.started_at)
-            .map(|known| known.held.clone());
+        let held = existing
+            .filter(|existing| existing.note == details.state.started_at)
+            .map(|existing| existing.held.clone());
         Record {
             name,
-            held: held.or_else(at_start).unwrap_or_default(),
+            held: held.or_else(versions_at_start).unwrap_or_default(),
             note: details.state.started_at.clone(),
         }
     }
@@ -127,32 +127,32 @@ impl Survey {
             }
             !unit.is_stopped && load.note == unit.invocation
         });
-        let loaded: BTreeSet<&String> = inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
-        inner.loads_counted.retain(|unit, _| loaded.contains(unit));
-        inner.ledger.starts.retain(|unit, _| loaded.contains(unit));
+        let loaded_units: BTreeSet<&String> = inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
+        inner.loads_counted.retain(|unit, _| loaded_units.contains(unit));
+        inner.ledger.starts.retain(|unit, _| loaded_units.contains(unit));
         Ok(())
     }
 
     /// Returns all consumers listed in the ledger.
     pub(super) fn consumers(&self, inner: &Inner) -> Vec<TrackedConsumer> {
         let containers = inner.ledger.containers.iter();
-        let mut found: Vec<_> =
+        let mut consumers: Vec<_> =
             containers.map(|(key, record)| self.container(key, record, inner)).collect();
         for ((name, credential), load) in &inner.ledger.loads {
-            if found.last().is_none_or(|last| last.id != *name) {
-                found.push(self.unit(name, &load.name));
+            if consumers.last().is_none_or(|last| last.id != *name) {
+                consumers.push(self.unit(name, &load.name));
             }
-            let Some(one) = found.last_mut() else { continue };
-            one.consumer.held.extend(&load.held);
-            one.consumer.held.sort_unstable();
-            one.consumer.held.dedup();
+            let Some(tracked) = consumers.last_mut() else { continue };
+            tracked.consumer.held.extend(&load.held);
+            tracked.consumer.held.sort_unstable();
+            tracked.consumer.held.dedup();
             // A unit is outdated only if its credential still exists, because it could not start
             // again without the credential.
             let next = inner.source(&load.name).and_then(|source| source.credential(credential));
-            one.is_outdated |=
-                !one.healthy_run.is_empty() && next.is_some_and(|(_, held)| held != load.held);
+            tracked.is_outdated |=
+                !tracked.healthy_run.is_empty() && next.is_some_and(|(_, held)| held != load.held);
         }
-        found
+        consumers
     }
 
     fn container(
@@ -161,19 +161,19 @@ impl Survey {
         record: &Record,
         inner: &Inner,
     ) -> TrackedConsumer {
-        let shown = inner.ledger.shown.get(volume).map_or(&[][..], |shown| &shown.now);
+        let current = inner.ledger.shown.get(volume).map_or(&[][..], |versions| &versions.now);
         let user = self.containers.get(id);
         let details = self.inspected.get(id);
         let has_opted_in = !record.note.is_empty();
-        let held = if has_opted_in { record.held.clone() } else { shown.to_vec() };
+        let held = if has_opted_in { record.held.clone() } else { current.to_vec() };
         let is_running = user.is_some_and(|user| user.state == "running");
         let healthy = details.filter(|details| details.health() == "healthy");
         let on_rotation = user.map_or(OnRotation::Nothing, VolumeUser::on_rotation);
         TrackedConsumer {
             volume: volume.clone(),
             id: id.clone(),
-            is_outdated: is_running && !shown.is_empty() && held != shown,
-            healthy_run: healthy.map(|one| one.state.started_at.clone()).unwrap_or_default(),
+            is_outdated: is_running && !current.is_empty() && held != current,
+            healthy_run: healthy.map(|details| details.state.started_at.clone()).unwrap_or_default(),
             consumer: Consumer {
                 kind: HolderKind::Container,
                 name: record.name.clone(),

@@ -2,11 +2,11 @@
 
 use super::*;
 
-pub(super) fn volumes_in(folder: &Path) -> Volumes {
-    let run = folder.join("run");
+pub(super) fn volumes_in(dir: &Path) -> Volumes {
+    let run = dir.join("run");
     fs::create_dir(&run).unwrap();
-    let directories = Directories { run: &run, state: folder, plugins: folder };
-    Volumes::open(&directories, Engine::at(folder.join("docker.sock")), OpenLog::default()).unwrap()
+    let directories = Directories { run: &run, state: dir, plugins: dir };
+    Volumes::open(&directories, Engine::at(dir.join("docker.sock")), OpenLog::default()).unwrap()
 }
 
 pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
@@ -22,8 +22,8 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
 
 #[test]
 fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
-    let folder = coffer_testkit::folder();
-    let volumes = volumes_in(folder.path());
+    let dir = coffer_testkit::folder();
+    let volumes = volumes_in(dir.path());
     volumes.publish("web", source(1, Vec::new()));
     volumes.expect("web", source(3, Vec::new()).task);
     volumes.refuse("web");
@@ -36,8 +36,8 @@ fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
 
 #[tokio::test(start_paused = true)]
 async fn mount_waits_only_if_a_task_may_start() {
-    let folder = coffer_testkit::folder();
-    let volumes = volumes_in(folder.path());
+    let dir = coffer_testkit::folder();
+    let volumes = volumes_in(dir.path());
     volumes.create("web").unwrap();
     let rows: [(Option<&[&str]>, Duration); 4] = [
         (None, MOUNT_TIMEOUT),
@@ -45,27 +45,27 @@ async fn mount_waits_only_if_a_task_may_start() {
         (Some(&["api"]), UNASSIGNED_TIMEOUT),
         (Some(&[]), UNASSIGNED_TIMEOUT),
     ];
-    let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect();
+    let names = |services: &[&str]| services.iter().map(|name| (*name).to_owned()).collect();
     for (assigned, expected) in rows {
         assigned.map(names).into_iter().for_each(|services| volumes.assign(services));
-        let begun = Instant::now();
-        let refused = volumes.mount("web", 0).await;
-        let says_to_create = refused.unwrap_err().to_string().contains("coffer volume create");
-        assert_eq!(says_to_create, expected == UNASSIGNED_TIMEOUT, "{assigned:?}");
-        assert_eq!(begun.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
+        let start = Instant::now();
+        let result = volumes.mount("web", 0).await;
+        let suggests_create = result.unwrap_err().to_string().contains("coffer volume create");
+        assert_eq!(suggests_create, expected == UNASSIGNED_TIMEOUT, "{assigned:?}");
+        assert_eq!(start.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn task_waits_until_a_first_unit_is_reported() {
-    let folder = coffer_testkit::folder();
-    let volumes = volumes_in(folder.path());
-    let waits =
+    let dir = coffer_testkit::folder();
+    let volumes = volumes_in(dir.path());
+    let is_blocked =
         async || timeout_at(Instant::now(), volumes.until_use_is_reported("web")).await.is_err();
-    assert!(!waits().await);
+    assert!(!is_blocked().await);
     let load = ledger::Record { name: "web".into(), ..ledger::Record::default() };
     volumes.inner.lock().ledger.loads.insert(("web.service".into(), "db".into()), load);
-    assert!(waits().await);
+    assert!(is_blocked().await);
     volumes.inner.lock().reported.insert("web".into());
-    assert!(!waits().await);
+    assert!(!is_blocked().await);
 }

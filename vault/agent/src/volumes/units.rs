@@ -32,7 +32,7 @@ pub(super) async fn show(units: Vec<String>) -> Result<BTreeMap<String, Unit>, S
 }
 
 fn parse(output: &str) -> BTreeMap<String, Unit> {
-    let unit = |block: &str| {
+    let parse_unit = |block: &str| {
         let properties: BTreeMap<_, _> =
             block.lines().filter_map(|line| line.split_once('=')).collect();
         let get = |name| properties.get(name).copied().unwrap_or_default();
@@ -49,7 +49,7 @@ fn parse(output: &str) -> BTreeMap<String, Unit> {
         };
         (get("Id").to_owned(), unit)
     };
-    output.split("\n\n").map(unit).collect()
+    output.split("\n\n").map(parse_unit).collect()
 }
 
 async fn state(name: &str) -> Result<Unit, String> {
@@ -73,24 +73,24 @@ pub(super) async fn revive(name: String) -> Result<(), String> {
 }
 
 async fn run_job(verb: &str, name: String) -> Result<(), String> {
-    let before = state(&name).await?.invocation;
+    let old_invocation = state(&name).await?.invocation;
     systemctl(&[verb, "--no-block"], vec![name.clone()]).await?;
     let deadline = Instant::now() + RESTART_TIMEOUT;
     let mut started = None;
     while Instant::now() < deadline {
-        let now = state(&name).await?;
+        let unit = state(&name).await?;
         match &started {
             // The unit was not running, so there was nothing to restart.
-            None if !now.has_job
-                && now.is_stopped
-                && ["", &before].contains(&now.invocation.as_str()) =>
+            None if !unit.has_job
+                && unit.is_stopped
+                && ["", &old_invocation].contains(&unit.invocation.as_str()) =>
             {
                 return Ok(());
             }
-            None if now.has_job => {}
-            None if now.is_active => started = Some((now.invocation, Instant::now())),
-            None if !now.is_stopped => {}
-            Some((invocation, since)) if !now.is_stopped && now.invocation == *invocation => {
+            None if unit.has_job => {}
+            None if unit.is_active => started = Some((unit.invocation, Instant::now())),
+            None if !unit.is_stopped => {}
+            Some((invocation, since)) if !unit.is_stopped && unit.invocation == *invocation => {
                 if since.elapsed() >= RESTART_SETTLE {
                     return Ok(());
                 }

@@ -76,9 +76,9 @@ pub(crate) async fn watch(
     };
     let mut pause = PAUSE_FIRST;
     loop {
-        let longest = watcher.round().await;
+        let max_pause = watcher.round().await;
         tokio::select! {
-            () = sleep(pause.min(longest)) => pause = PAUSE_MAX.min(pause * 2),
+            () = sleep(pause.min(max_pause)) => pause = PAUSE_MAX.min(pause * 2),
             () = watcher.volumes.changed.notified() => {
                 sleep(DEBOUNCE).await;
                 pause = PAUSE_FIRST;
@@ -93,12 +93,12 @@ impl Volumes {
     /// before it reports new versions, or the old ones would look unused although a unit just
     /// loaded them.
     pub(crate) async fn until_use_is_reported(&self, name: &str) {
-        let is_known = |Inner { ledger, volumes, reported, .. }: &Inner, name: &str| {
+        let is_reported = |Inner { ledger, volumes, reported, .. }: &Inner, name: &str| {
             let is_mounted = ledger.shown.contains_key(name) && volumes.contains_key(name);
             reported.contains(name)
                 || !is_mounted && ledger.loads.values().all(|load| load.name != name)
         };
-        timeout(WORKER_CALL_MAX, self.filled(name, is_known)).await.ok();
+        timeout(WORKER_CALL_MAX, self.filled(name, is_reported)).await.ok();
     }
 }
 
@@ -108,19 +108,19 @@ impl Watcher {
         self.survey.refresh(&self.volumes).await;
         self.start_stranded().await;
         self.send_signals().await;
-        let found = self.survey.consumers(&self.volumes.inner.lock());
-        for (volume, failure) in self.clear_failures(&found) {
+        let consumers = self.survey.consumers(&self.volumes.inner.lock());
+        for (volume, failure) in self.clear_failures(&consumers) {
             self.revive(volume, failure);
         }
         self.volumes.save_ledger();
-        let report = self.report(&found);
-        let is_busy = report.volumes.iter().any(|one| one.restart != Restart::Idle);
+        let report = self.report(&consumers);
+        let is_busy = report.volumes.iter().any(|usage| usage.restart != Restart::Idle);
         let Some(turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
         // Restart only if the report is still accurate, because the files may have changed while it
         // was in flight.
-        if self.sent.as_ref().is_some_and(|(sent, _)| *sent == self.report(&found)) {
+        if self.sent.as_ref().is_some_and(|(sent, _)| *sent == self.report(&consumers)) {
             for volume in turns {
-                self.restart_next(volume, &found);
+                self.restart_next(volume, &consumers);
             }
         }
         match is_busy {
@@ -130,20 +130,20 @@ impl Watcher {
         }
     }
 
-    fn report(&self, found: &[TrackedConsumer]) -> VolumeReport {
+    fn report(&self, consumers: &[TrackedConsumer]) -> VolumeReport {
         let inner = self.volumes.inner.lock();
         // A consumer is reported with its old versions until its restart has succeeded.
-        let restarting = self.restarting.values().map(|(one, _)| one);
-        let is_settled = |one: &&TrackedConsumer| {
-            self.restarting.get(&one.volume).is_none_or(|(it, _)| it.id != one.id)
+        let restarting = self.restarting.values().map(|(tracked, _)| tracked);
+        let is_settled = |tracked: &&TrackedConsumer| {
+            self.restarting.get(&tracked.volume).is_none_or(|(other, _)| other.id != tracked.id)
         };
         // A mounted volume is reported even without consumers, since a container may be starting.
         let mounted = inner.ledger.shown.keys().filter(|name| inner.volumes.contains_key(*name));
         let mut uses: BTreeMap<_, _> = mounted.map(|name| (name, VolumeUse::default())).collect();
-        for one in found.iter().filter(is_settled).chain(restarting) {
-            let entry = uses.entry(&one.volume).or_default();
-            entry.consumers.push(one.consumer.clone());
-            if wants_restart(one) {
+        for tracked in consumers.iter().filter(is_settled).chain(restarting) {
+            let entry = uses.entry(&tracked.volume).or_default();
+            entry.consumers.push(tracked.consumer.clone());
+            if wants_restart(tracked) {
                 entry.restart = Restart::Wanted;
             }
         }
@@ -151,10 +151,10 @@ impl Watcher {
             let reason = format!("{} failed after its restart: {}", failure.name, failure.note);
             uses.entry(volume).or_default().restart = Restart::Failed(reason);
         }
-        let named = |(volume, one): (&String, _)| VolumeUse {
+        let with_name = |(volume, usage): (&String, _)| VolumeUse {
             volume: volume.clone(),
             shown: inner.shown(volume),
-            ..one
+            ..usage
         };
         // An engine error is irrelevant if no volume was ever mounted, since no container can be
         // using one.
@@ -170,7 +170,7 @@ impl Watcher {
                 .or(self.survey.systemd_error.as_ref())
                 .cloned()
                 .unwrap_or_default(),
-            volumes: uses.into_iter().map(named).collect(),
+            volumes: uses.into_iter().map(with_name).collect(),
         };
         report.bounded()
     }
@@ -180,31 +180,31 @@ impl Watcher {
     async fn send(&mut self, report: VolumeReport, is_busy: bool) -> Option<Vec<String>> {
         // Resend periodically, because the managers discard entries that they cannot yet match to
         // this node's tasks.
-        let is_known = |(sent, at): &(VolumeReport, Instant)| {
-            *sent == report && (report.volumes.is_empty() || at.elapsed() < PAUSE_MAX)
+        let is_up_to_date = |(sent, sent_at): &(VolumeReport, Instant)| {
+            *sent == report && (report.volumes.is_empty() || sent_at.elapsed() < PAUSE_MAX)
         };
-        if !is_busy && self.sent.as_ref().is_some_and(is_known) {
+        if !is_busy && self.sent.as_ref().is_some_and(is_up_to_date) {
             return Some(Vec::new());
         }
         self.sent = None;
         self.volumes.inner.lock().reported.retain(|name| report.volume(name).is_some());
         let role = self.roles.borrow_and_update().clone()?;
-        let answer = tokio::select! {
-            answer = timeout(WORKER_CALL_MAX, role.report_volumes(&report)) => answer.ok()?,
+        let response = tokio::select! {
+            result = timeout(WORKER_CALL_MAX, role.report_volumes(&report)) => result.ok()?,
             // Release the reference to a manager that is shutting down.
             _ = self.roles.changed() => return None,
         };
         let turns =
-            answer.inspect_err(|error| tracing::debug!(error, "cannot report volumes")).ok()?;
+            response.inspect_err(|error| tracing::debug!(error, "cannot report volumes")).ok()?;
         self.volumes.inner.lock().reported =
-            report.volumes.iter().map(|one| one.volume.clone()).collect();
+            report.volumes.iter().map(|usage| usage.volume.clone()).collect();
         self.volumes.published.notify_waiters();
         self.sent = Some((report, Instant::now()));
         Some(turns)
     }
 
-    fn restart_next(&mut self, volume: String, found: &[TrackedConsumer]) {
-        let next = found.iter().find(|one| one.volume == volume && wants_restart(one));
+    fn restart_next(&mut self, volume: String, consumers: &[TrackedConsumer]) {
+        let next = consumers.iter().find(|tracked| tracked.volume == volume && wants_restart(tracked));
         let Some(next) = next.filter(|_| !self.restarting.contains_key(&volume)) else { return };
         tracing::info!(volume, kind = %next.consumer.kind, name = next.consumer.name, "restarting after a rotation");
         let engine = self.volumes.engine.clone();
@@ -222,7 +222,7 @@ impl Watcher {
     /// is already down, so this node does not need the managers' permission to restart it.
     fn revive(&mut self, volume: String, failure: Record) {
         let Some((kind, name)) = failure.name.split_once(' ') else { return };
-        let found = |kind, id: &str| {
+        let to_tracked = |kind, id: &str| {
             let name = name.to_owned();
             let held = failure.held.clone();
             let consumer = Consumer { kind, name, held, on_rotation: OnRotation::Restart };
@@ -230,7 +230,7 @@ impl Watcher {
             let id = id.to_owned();
             TrackedConsumer { volume, id, consumer, is_outdated: true, healthy_run: String::new() }
         };
-        let is_it = |user: &&VolumeUser| {
+        let is_match = |user: &&VolumeUser| {
             user.name == name
                 && user.state == "exited"
                 && user.on_rotation() == OnRotation::Restart
@@ -238,39 +238,39 @@ impl Watcher {
                 && failure.note.starts_with(containers::EXITED)
         };
         if kind == HolderKind::Unit.to_string() {
-            let revived = units::revive(name.to_owned());
-            self.begin(found(HolderKind::Unit, name), async { revived.await.map(|()| None) });
-        } else if let Some(user) = self.survey.containers.values().find(is_it).cloned() {
-            let one = found(HolderKind::Container, &user.id);
-            self.begin(one, containers::revive(self.volumes.engine.clone(), user));
+            let revival = units::revive(name.to_owned());
+            self.begin(to_tracked(HolderKind::Unit, name), async { revival.await.map(|()| None) });
+        } else if let Some(user) = self.survey.containers.values().find(is_match).cloned() {
+            let tracked = to_tracked(HolderKind::Container, &user.id);
+            self.begin(tracked, containers::revive(self.volumes.engine.clone(), user));
         }
     }
 
     fn begin(
         &mut self,
-        one: TrackedConsumer,
+        tracked: TrackedConsumer,
         restart: impl Future<Output = RestartResult> + Send + 'static,
     ) {
-        let volume = one.volume.clone();
+        let volume = tracked.volume.clone();
         if let Entry::Vacant(entry) = self.restarting.entry(volume.clone()) {
-            entry.insert((one, self.volumes.inner.lock().shown(&volume)));
+            entry.insert((tracked, self.volumes.inner.lock().shown(&volume)));
             self.restarts.spawn(async move { (volume, restart.await) });
         }
     }
 
     fn finish(&mut self, volume: &str, outcome: RestartResult) {
-        let Some((one, held)) = self.restarting.remove(volume) else { return };
+        let Some((tracked, held)) = self.restarting.remove(volume) else { return };
         let ledger = &mut self.volumes.inner.lock().ledger;
         match outcome {
-            Ok(Some((id, started))) => {
-                let record = Record { name: one.consumer.name, held, note: started };
-                ledger.containers.insert((id, one.volume), record);
+            Ok(Some((id, started_at))) => {
+                let record = Record { name: tracked.consumer.name, held, note: started_at };
+                ledger.containers.insert((id, tracked.volume), record);
             }
             Ok(None) => {}
             Err(reason) => {
-                let name = describe(&one);
+                let name = describe(&tracked);
                 tracing::error!(volume, name, reason, "a restart failed; pausing further restarts");
-                ledger.failures.insert(one.volume, Record { name, held, note: reason });
+                ledger.failures.insert(tracked.volume, Record { name, held, note: reason });
             }
         }
     }
@@ -278,33 +278,33 @@ impl Watcher {
     /// Clears a recorded restart failure after the next rotation or rollback, or once the container
     /// or unit stays up. Returns the failures for which new versions are available and whose
     /// container or unit is still stopped.
-    fn clear_failures(&mut self, found: &[TrackedConsumer]) -> Vec<(String, Record)> {
+    fn clear_failures(&mut self, consumers: &[TrackedConsumer]) -> Vec<(String, Record)> {
         let mut stopped = Vec::new();
         let inner = &mut *self.volumes.inner.lock();
         let mut recovered = std::mem::take(&mut self.recovered);
         for (volume, failure) in inner.ledger.failures.clone() {
-            let is_it = |one: &&TrackedConsumer| {
-                one.volume == volume && slot(&describe(one)) == slot(&failure.name)
+            let is_match = |tracked: &&TrackedConsumer| {
+                tracked.volume == volume && slot(&describe(tracked)) == slot(&failure.name)
             };
-            let run = found
+            let run = consumers
                 .iter()
-                .find(is_it)
-                .filter(|one| !one.is_outdated && !one.healthy_run.is_empty());
-            let known = recovered.remove(&volume);
-            let since = run.map(|one| match known {
-                Some((run, since)) if run == one.healthy_run => (run, since),
-                _ => (one.healthy_run.clone(), Instant::now()),
+                .find(is_match)
+                .filter(|tracked| !tracked.is_outdated && !tracked.healthy_run.is_empty());
+            let previous = recovered.remove(&volume);
+            let since = run.map(|tracked| match previous {
+                Some((run, since)) if run == tracked.healthy_run => (run, since),
+                _ => (tracked.healthy_run.clone(), Instant::now()),
             });
-            let shown = inner.shown(&volume);
+            let versions = inner.shown(&volume);
             let is_fixed =
                 since.as_ref().is_some_and(|(_, since)| since.elapsed() >= 2 * RESTART_SETTLE);
-            let is_superseded = !shown.is_empty() && shown != failure.held;
+            let is_superseded = !versions.is_empty() && versions != failure.held;
             if !is_fixed && !is_superseded && !inner.is_absent(&volume) {
                 self.recovered.extend(since.map(|since| (volume, since)));
                 continue;
             }
             inner.ledger.failures.remove(&volume);
-            if is_superseded && !found.iter().any(|one| is_it(&one)) {
+            if is_superseded && !consumers.iter().any(|tracked| is_match(&tracked)) {
                 stopped.push((volume, failure));
             }
         }
@@ -312,20 +312,20 @@ impl Watcher {
     }
 
     async fn send_signals(&self) {
-        let found = self.survey.consumers(&self.volumes.inner.lock());
-        for one in found.into_iter().filter(|one| one.is_outdated) {
-            let user = self.survey.containers.get(&one.id);
+        let consumers = self.survey.consumers(&self.volumes.inner.lock());
+        for tracked in consumers.into_iter().filter(|tracked| tracked.is_outdated) {
+            let user = self.survey.containers.get(&tracked.id);
             let Some(signal) = user.and_then(VolumeUser::signal) else { continue };
-            let shown = self.volumes.inner.lock().shown(&one.volume);
-            let sent = containers::signal(&self.volumes.engine, &one.id, signal).await;
-            let container = one.consumer.name;
-            if let Err(error) = sent {
+            let versions = self.volumes.inner.lock().shown(&tracked.volume);
+            let result = containers::signal(&self.volumes.engine, &tracked.id, signal).await;
+            let container = tracked.consumer.name;
+            if let Err(error) = result {
                 tracing::warn!(container, error, "cannot signal a container");
             } else if let Some(record) =
-                self.volumes.inner.lock().ledger.containers.get_mut(&(one.id, one.volume))
+                self.volumes.inner.lock().ledger.containers.get_mut(&(tracked.id, tracked.volume))
             {
                 tracing::info!(container, "signaled a container after a rotation");
-                record.held = shown;
+                record.held = versions;
             }
         }
     }
@@ -349,8 +349,8 @@ impl Watcher {
                 let inner = self.volumes.inner.lock();
                 let mut names = user.volumes.iter();
                 (
-                    names.clone().any(|one| inner.ledger.failed_mounts.contains(one)),
-                    names.all(|one| inner.has(one)),
+                    names.clone().any(|name| inner.ledger.failed_mounts.contains(name)),
+                    names.all(|name| inner.has(name)),
                 )
             };
             if !containers::is_stranded(&details, was_refused) {
@@ -370,12 +370,12 @@ impl Watcher {
     }
 }
 
-fn wants_restart(one: &TrackedConsumer) -> bool {
-    one.is_outdated && one.consumer.on_rotation == OnRotation::Restart
+fn wants_restart(tracked: &TrackedConsumer) -> bool {
+    tracked.is_outdated && tracked.consumer.on_rotation == OnRotation::Restart
 }
 
-fn describe(one: &TrackedConsumer) -> String {
-    format!("{} {}", one.consumer.kind, one.consumer.name)
+fn describe(tracked: &TrackedConsumer) -> String {
+    format!("{} {}", tracked.consumer.kind, tracked.consumer.name)
 }
 
 /// Strips the task ID that Docker Swarm appends to a name, since it changes with each replacement.

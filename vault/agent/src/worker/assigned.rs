@@ -50,7 +50,7 @@ impl WorkerAssignments {
     /// Waits for a session, and returns its reporter.
     pub(crate) async fn wait_for_reporter(&self) -> Reporter {
         let mut reporters = self.reporter.subscribe();
-        let reporter = reporters.wait_for(Option::is_some).await.ok().and_then(|one| one.clone());
+        let reporter = reporters.wait_for(Option::is_some).await.ok().and_then(|reporter| reporter.clone());
         reporter.expect("the channel stays open, because `self` owns the sender")
     }
 
@@ -66,11 +66,11 @@ impl WorkerAssignments {
 
     /// Applies one part of an assignment update. The update takes effect when its last part
     /// arrives.
-    pub(super) fn apply(&self, received: &mut ReceivedAssignments, given: AssignmentUpdate) {
-        if given.is_complete {
+    pub(super) fn apply(&self, received: &mut ReceivedAssignments, update: AssignmentUpdate) {
+        if update.is_complete {
             *received = ReceivedAssignments::default();
         }
-        for (task, assignment) in given.tasks {
+        for (task, assignment) in update.tasks {
             match assignment {
                 Some(assignment) => {
                     let assignment = received.share(assignment);
@@ -79,13 +79,13 @@ impl WorkerAssignments {
                 None => received.assignments.remove(&task),
             };
         }
-        for (key, value) in given.values {
+        for (key, value) in update.values {
             match value {
                 Some(value) => received.values.insert(key, value),
                 None => received.values.remove(&key),
             };
         }
-        if !given.has_more {
+        if !update.has_more {
             received.forget_unused();
             let assignments = received.assignments.clone();
             let values = received.values.clone();
@@ -115,9 +115,9 @@ impl ReceivedAssignments {
         }
         facts.labels = labels.clone();
         if let Some(spec) = &mut assignment.spec {
-            specs.retain(|known| known.strong_count() > 0);
-            match specs.iter().filter_map(Weak::upgrade).find(|known| known == spec) {
-                Some(known) => *spec = known,
+            specs.retain(|existing| existing.strong_count() > 0);
+            match specs.iter().filter_map(Weak::upgrade).find(|existing| existing == spec) {
+                Some(existing) => *spec = existing,
                 None => specs.push(Arc::downgrade(spec)),
             }
         }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn tasks_of_a_service_share_one_spec() {
         let mut received = ReceivedAssignments::default();
-        let [one, other] = [1, 2].map(|slot| {
+        let [first, second] = [1, 2].map(|slot| {
             let service = ServiceId::from_entropy([1; 17]);
             let labels = Labels::default();
             received.share(Assignment {
@@ -160,6 +160,6 @@ mod tests {
                 certificates_revision: 0,
             })
         });
-        assert!(Arc::ptr_eq(&one.spec.unwrap(), &other.spec.unwrap()));
+        assert!(Arc::ptr_eq(&first.spec.unwrap(), &second.spec.unwrap()));
     }
 }

@@ -86,9 +86,9 @@ pub struct WorkerInfo {
 
 impl WorkerInfo {
     fn now(&mut self) -> WorkerDescription {
-        let mut now = self.described.clone();
-        now.machine.engine_silent_since = *self.engine_silent_since.borrow_and_update();
-        now
+        let mut description = self.described.clone();
+        description.machine.engine_silent_since = *self.engine_silent_since.borrow_and_update();
+        description
     }
 
     /// Waits until the node's description changes.
@@ -122,8 +122,8 @@ pub async fn keep_session(
     loop {
         if std::mem::take(&mut needs_refresh) {
             tokio::select! {
-                asked = worker.refresh_managers() => {
-                    if let Err(error) = asked {
+                result = worker.refresh_managers() => {
+                    if let Err(error) = result {
                         retry.warn_once(&error.to_string(), "cannot save the manager list");
                     }
                 }
@@ -131,15 +131,15 @@ pub async fn keep_session(
             }
         }
         for peer in worker.managers() {
-            let begun = Instant::now();
-            let held = run_session(worker, info, &peer, control).await;
-            worker.seen.send_modify(|seen| seen.through = None);
-            match held {
-                Ok(SessionOutcome::LoopExit(ended)) => return ended,
+            let start = Instant::now();
+            let outcome = run_session(worker, info, &peer, control).await;
+            worker.seen.send_modify(|status| status.through = None);
+            match outcome {
+                Ok(SessionOutcome::LoopExit(exit)) => return exit,
                 Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
                 Err(error) => {
                     needs_refresh |= error.is_unknown_key() || retry.pause == SESSION_RETRY_MAX;
-                    retry.failed(&peer, &error, begun.elapsed());
+                    retry.failed(&peer, &error, start.elapsed());
                 }
             }
             if *control.borrow() != WorkerControl::Continue {
@@ -158,9 +158,9 @@ pub async fn keep_session(
             }
         }
         // Add jitter, so that nodes that lost the leader together do not all reconnect at once.
-        let draw = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
+        let jitter = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
         tokio::select! {
-            () = sleep(retry.pause.mul_f64(0.5 + draw / 2.0)) => {}
+            () = sleep(retry.pause.mul_f64(0.5 + jitter / 2.0)) => {}
             _ = stop_requested(control) => return LoopExit::Stopped,
         }
         retry.pause = (retry.pause * 2).min(SESSION_RETRY_MAX);
@@ -175,18 +175,18 @@ struct RetryState {
 }
 
 impl RetryState {
-    fn failed(&mut self, peer: &Peer, error: &SessionError, lasted: Duration) {
+    fn failed(&mut self, peer: &Peer, error: &SessionError, duration: Duration) {
         // A long-lived session counts as a success and resets the backoff.
-        if lasted > SESSION_RETRY_MAX {
+        if duration > SESSION_RETRY_MAX {
             self.pause = SESSION_RETRY_FIRST;
         }
         let error = format!("{}: {}", peer.addr, coffer_os::error_chain::chain(error));
         self.warn_once(&error, "no session with the managers");
     }
 
-    fn warn_once(&mut self, error: &str, what: &str) {
+    fn warn_once(&mut self, error: &str, message: &str) {
         if !self.recent_errors.iter().any(|recent| recent == error) {
-            tracing::warn!(error, "{what}");
+            tracing::warn!(error, "{message}");
             self.recent_errors.push(error.to_owned());
             let surplus = self.recent_errors.len().saturating_sub(RECENT_ERRORS_MAX);
             self.recent_errors.drain(..surplus);
@@ -198,8 +198,8 @@ impl RetryState {
 /// was retired. Returns whether it was renewed.
 async fn renew_if_rejected(worker: &Worker) -> Result<bool, WorkerError> {
     for peer in worker.managers() {
-        let known = is_trusted_by_server(worker.tls.client(), &peer.addr, ANY_MANAGER).await;
-        if matches!(known, Ok(false)) {
+        let is_trusted = is_trusted_by_server(worker.tls.client(), &peer.addr, ANY_MANAGER).await;
+        if matches!(is_trusted, Ok(false)) {
             return worker.renew().await.map(|()| true);
         }
     }
@@ -226,11 +226,11 @@ async fn run_session(
         _ = stop_requested(control) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
     let mut roots = worker.tls.roots();
-    let begun = timeout(WORKER_CALL_MAX, session::begin(channel, &info.now(), &roots)).await;
-    let (mut session, mut session_updates, first) = begun.map_err(|_| SessionError::TimedOut)??;
+    let result = timeout(WORKER_CALL_MAX, session::begin(channel, &info.now(), &roots)).await;
+    let (mut session, mut session_updates, first_update) = result.map_err(|_| SessionError::TimedOut)??;
     tracing::info!(manager = peer.addr, "opened a session with the managers");
-    worker.seen.send_modify(|seen| seen.through = Some(peer.clone()));
-    if apply_update(worker, first).await? {
+    worker.seen.send_modify(|status| status.through = Some(peer.clone()));
+    if apply_update(worker, first_update).await? {
         return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
     }
     let mut assignments = timeout(WORKER_CALL_MAX, session.assignments())
@@ -241,16 +241,16 @@ async fn run_session(
     // Dropping the set aborts the task when the session closes.
     let mut output = JoinSet::new();
     output.spawn(keep_output_connection(Arc::clone(worker), peer.addr.clone(), info.clone()));
-    let mut beat_at = Instant::now();
+    let mut next_heartbeat = Instant::now();
     loop {
-        let trusted = worker.tls.roots();
-        if trusted != roots {
+        let current_roots = worker.tls.roots();
+        if current_roots != roots {
             // Report the new root certificates, because a root CA rotation waits until the nodes
             // trust them.
-            timeout(WORKER_CALL_MAX, session.report_trusted_roots(&trusted))
+            timeout(WORKER_CALL_MAX, session.report_trusted_roots(&current_roots))
                 .await
                 .map_err(|_| SessionError::TimedOut)??;
-            roots = trusted;
+            roots = current_roots;
         }
         tokio::select! {
             update = session_updates.next() => {
@@ -258,13 +258,13 @@ async fn run_session(
                     return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
                 }
             }
-            given = assignments.next() => worker.assigned.apply(&mut received, given?),
-            () = sleep_until(beat_at) => {
+            update = assignments.next() => worker.assigned.apply(&mut received, update?),
+            () = sleep_until(next_heartbeat) => {
                 let period = timeout(WORKER_CALL_MAX, session.heartbeat(&info.now())).await;
                 let period = period.map_err(|_| SessionError::TimedOut)??;
-                beat_at = Instant::now() + period.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
+                next_heartbeat = Instant::now() + period.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
             }
-            () = info.changed() => beat_at = Instant::now(),
+            () = info.changed() => next_heartbeat = Instant::now(),
             changed = renewed.changed() => {
                 if changed.is_ok() {
                     return Ok(SessionOutcome::Renewed);
@@ -300,8 +300,8 @@ async fn serve_output(worker: &Worker, addr: &str, info: &WorkerInfo) -> Result<
     let channel = dial_with_key_refresh(worker, addr, LEADER).await?;
     let works = worker.assigned.works();
     Ok(tokio::select! {
-        ended = crate::log_output::serve(channel.clone(), &info.logs, &works) => ended,
-        ended = coffer_manager::client::audit::serve(channel, info.opens.clone()) => ended,
+        result = crate::log_output::serve(channel.clone(), &info.logs, &works) => result,
+        result = coffer_manager::client::audit::serve(channel, info.opens.clone()) => result,
     }?)
 }
 
@@ -350,8 +350,8 @@ impl Drop for ReporterGuard<'_> {
 async fn apply_update(worker: &Worker, update: SessionUpdate) -> Result<bool, SessionError> {
     let SessionUpdate { role, availability, managers, roots, is_renewal_wanted } = update;
     worker.announced.send_replace(managers);
-    worker.seen.send_modify(|seen| {
-        *seen = SessionStatus { availability: Some(availability), ..std::mem::take(seen) };
+    worker.seen.send_modify(|status| {
+        *status = SessionStatus { availability: Some(availability), ..std::mem::take(status) };
     });
     worker.trust_roots(&roots).await?;
     let is_certified = worker.is_certified(role);

@@ -75,9 +75,9 @@ impl Files {
         let mut lines = String::new();
         let mut numbered = Vec::new();
         let before = (self.number, self.chain.clone());
-        for (at, what, times) in records {
+        for (timestamp, details, times) in records {
             self.number += 1;
-            let record = OpenLogEntry { number: self.number, at, what, times };
+            let record = OpenLogEntry { number: self.number, at: timestamp, what: details, times };
             let (line, chain) = line_of(&record, &self.chain);
             lines.push_str(&line);
             lines.push('\n');
@@ -98,9 +98,9 @@ impl Files {
 
     fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.bytes > FILE_BYTES {
-            let there =
+            let existing_ages =
                 (0..FILES_KEPT - 1).rev().filter(|age| path(&self.directory, *age).exists());
-            for age in there {
+            for age in existing_ages {
                 std::fs::rename(path(&self.directory, age), path(&self.directory, age + 1))?;
             }
             (self.file, self.bytes) = (open(&self.directory)?, 0);
@@ -120,14 +120,14 @@ fn ends_a_line(path: &Path) -> io::Result<bool> {
     Ok(last == *b"\n")
 }
 
-fn line_of(record: &OpenLogEntry, before: &str) -> (String, String) {
-    let OpenLogEntry { number, at, what, times } = record;
+fn line_of(record: &OpenLogEntry, previous: &str) -> (String, String) {
+    let OpenLogEntry { number, at: timestamp, what: details, times } = record;
     let OpenDetails { task, service, object, version, pid, uid, program, is_refused, reader, gap } =
-        what;
+        details;
     let mut line = json!({
         "Number": number,
-        "Time": at.to_string(),
-        "At": at.nanos(),
+        "Time": timestamp.to_string(),
+        "At": timestamp.nanos(),
         "Task": task.to_string(),
         "Service": service.map_or_else(String::new, |service| service.to_string()),
         "Object": object,
@@ -143,13 +143,13 @@ fn line_of(record: &OpenLogEntry, before: &str) -> (String, String) {
             line[name] = text.as_str().into();
         }
     }
-    let chain = chained(before, &line.to_string());
+    let chain = chained(previous, &line.to_string());
     line["Chain"] = chain.as_str().into();
     (line.to_string(), chain)
 }
 
-fn chained(before: &str, line: &str) -> String {
-    let digest = digest(&SHA256, [before, line].concat().as_bytes());
+fn chained(previous: &str, line: &str) -> String {
+    let digest = digest(&SHA256, [previous, line].concat().as_bytes());
     HEXLOWER.encode(digest.as_ref())
 }
 
@@ -158,7 +158,7 @@ pub(super) fn read(line: &[u8]) -> Option<(OpenLogEntry, String)> {
     let line: Value = serde_json::from_slice(line).ok()?;
     let text = |name: &str| line.get(name)?.as_str();
     let number = |name: &str| line.get(name)?.as_u64();
-    let what = OpenDetails {
+    let details = OpenDetails {
         task: TaskId::parse(text("Task")?).ok()?,
         service: ServiceId::parse(text("Service")?).ok(),
         object: text("Object")?.to_owned(),
@@ -170,39 +170,39 @@ pub(super) fn read(line: &[u8]) -> Option<(OpenLogEntry, String)> {
         reader: text("Reader").unwrap_or_default().to_owned(),
         gap: text("Gap").unwrap_or_default().to_owned(),
     };
-    let at = Timestamp::from_nanos(number("At")?);
-    let record = OpenLogEntry { number: number("Number")?, at, what, times: number("Times")? };
+    let timestamp = Timestamp::from_nanos(number("At")?);
+    let record = OpenLogEntry { number: number("Number")?, at: timestamp, what: details, times: number("Times")? };
     Some((record, text("Chain")?.to_owned()))
 }
 
-pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
+pub(super) fn verify(directory: &Path, should_continue: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
     let mut first = 0;
     let mut last = 0;
     // The oldest line cannot be checked, because its predecessor has been deleted.
-    let mut before: Option<String> = None;
+    let mut previous: Option<String> = None;
     for age in (0..FILES_KEPT).rev() {
         let path = path(directory, age);
         let Ok(file) = File::open(&path) else { continue };
-        for (at, line) in (1..).zip(BufReader::new(file).split(b'\n')) {
-            if !is_wanted() {
+        for (line_number, line) in (1..).zip(BufReader::new(file).split(b'\n')) {
+            if !should_continue() {
                 return Err("verification was canceled".to_owned());
             }
-            let place = || format!("{} at line {at}", path.display());
-            let line = line.map_err(|error| format!("{}: {error}", place()))?;
+            let location = || format!("{} at line {line_number}", path.display());
+            let line = line.map_err(|error| format!("{}: {error}", location()))?;
             let Some((record, chain)) = read(&line) else {
                 // The line was truncated by a crash or corrupted. If it was part of the chain, the
                 // next line fails the check.
                 continue;
             };
-            let fits = |before: &String| line_of(&record, before).1 == chain;
-            if !before.as_ref().is_none_or(fits) || (last > 0 && record.number != last + 1) {
+            let chains_from = |previous: &String| line_of(&record, previous).1 == chain;
+            if !previous.as_ref().is_none_or(chains_from) || (last > 0 && record.number != last + 1) {
                 return Err(format!(
                     "{}: the hash chain is broken; a record was changed, removed or reordered",
-                    place()
+                    location()
                 ));
             }
             first = if first == 0 { record.number } else { first };
-            (last, before) = (record.number, Some(chain));
+            (last, previous) = (record.number, Some(chain));
         }
     }
     Ok((first, last))

@@ -48,30 +48,30 @@ fn text(file: &File, start: u64, end: u64) -> io::Result<String> {
 pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<OpenLogEntry>> {
     // Open the newest file first. A concurrent rotation can then make a file appear twice, but
     // cannot hide one.
-    let parts: Vec<LogFile> =
+    let log_files: Vec<LogFile> =
         (0..FILES_KEPT).filter_map(|age| LogFile::open(&path(directory, age))).collect();
-    let oldest = parts
+    let oldest = log_files
         .last()
-        .map_or((1, Timestamp::from_nanos(0)), |part| (part.first.number, part.first.at));
-    let mut page = Page::begin(span, oldest, parts.first().map_or(0, |part| part.last.number));
-    let part = if span.is_backwards {
-        parts.iter().find(|part| part.first.number <= page.next)
+        .map_or((1, Timestamp::from_nanos(0)), |log_file| (log_file.first.number, log_file.first.at));
+    let mut page = Page::begin(span, oldest, log_files.first().map_or(0, |log_file| log_file.last.number));
+    let log_file = if span.is_backwards {
+        log_files.iter().find(|log_file| log_file.first.number <= page.next)
     } else {
-        parts.iter().rfind(|part| part.last.number >= page.next)
+        log_files.iter().rfind(|log_file| log_file.last.number >= page.next)
     };
-    let Some(part) = part.filter(|_| !page.is_at_end()) else { return Ok(page) };
+    let Some(log_file) = log_file.filter(|_| !page.is_at_end()) else { return Ok(page) };
     // A client that is following the log needs only the last lines.
-    let wanted = (part.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
-    let start = if span.is_backwards { 0 } else { part.bytes.saturating_sub(wanted) };
-    let text = text(&part.file, start, part.bytes)?;
+    let tail_bytes = (log_file.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
+    let start = if span.is_backwards { 0 } else { log_file.bytes.saturating_sub(tail_bytes) };
+    let text = text(&log_file.file, start, log_file.bytes)?;
     let matcher = Matcher::of(filter);
     let from = page.next;
-    let is_due = |number| if span.is_backwards { number <= from } else { number >= from };
+    let is_in_range = |number| if span.is_backwards { number <= from } else { number >= from };
     // Filter on the raw text first, because parsing is much slower.
     let may_match = |line: &&str| {
-        let at = field(line, "\"At\":").map(Timestamp::from_nanos);
-        field(line, "\"Number\":").is_some_and(is_due)
-            && at.is_some_and(|at| matcher.overlaps(at, at))
+        let timestamp = field(line, "\"At\":").map(Timestamp::from_nanos);
+        field(line, "\"Number\":").is_some_and(is_in_range)
+            && timestamp.is_some_and(|timestamp| matcher.overlaps(timestamp, timestamp))
             && (filter.objects.is_empty()
                 || filter.objects.iter().any(|id| line.contains(id.as_str())))
     };
@@ -85,10 +85,10 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
         .filter(|record| matcher.matches(record.at, terms(record)))
         .take(span.limit)
         .collect();
-    let end = if span.is_backwards { &part.first } else { &part.last };
-    let reached =
+    let end = if span.is_backwards { &log_file.first } else { &log_file.last };
+    let last_scanned =
         page.records.last().filter(|_| page.records.len() == span.limit).unwrap_or(end).number;
-    page.pass(span, reached);
+    page.pass(span, last_scanned);
     Ok(page)
 }
 
@@ -99,13 +99,13 @@ fn field(line: &str, name: &str) -> Option<u64> {
 }
 
 fn terms(record: &OpenLogEntry) -> impl Iterator<Item = Term<'_>> + Clone {
-    let what = &record.what;
-    let all = [
+    let details = &record.what;
+    let terms = [
         Some(Term::Call(OPEN_CALL)),
-        Some(Term::Who(what.task.as_str())),
-        what.service.as_ref().map(|service| Term::Who(service.as_str())),
-        ObjectId::parse(&what.object).ok().map(Term::Object),
-        what.is_refused.then_some(Term::Refused),
+        Some(Term::Who(details.task.as_str())),
+        details.service.as_ref().map(|service| Term::Who(service.as_str())),
+        ObjectId::parse(&details.object).ok().map(Term::Object),
+        details.is_refused.then_some(Term::Refused),
     ];
-    all.into_iter().flatten()
+    terms.into_iter().flatten()
 }

@@ -47,10 +47,10 @@ impl ServiceLines {
 
     /// Returns true if the rate limits allow these opens to be logged now. Otherwise, holds them
     /// until `release` is called.
-    pub(super) fn admit_or_hold(&mut self, at: Timestamp, what: OpenDetails, opens: u64) -> bool {
-        let mut version = what.version;
-        let now_secs = at.secs();
-        let source = Source { version: SEVERAL_VERSIONS, ..what.without_process() };
+    pub(super) fn admit_or_hold(&mut self, timestamp: Timestamp, details: OpenDetails, opens: u64) -> bool {
+        let mut version = details.version;
+        let now_secs = timestamp.secs();
+        let source = Source { version: SEVERAL_VERSIONS, ..details.without_process() };
         if self.first_opens.has_tokens(now_secs) && self.remember(&source, version) {
             self.first_opens.take(1);
             return true;
@@ -63,7 +63,7 @@ impl ServiceLines {
         if versions.len() >= HELD_VERSIONS_MAX && !versions.contains_key(&version) {
             version = SEVERAL_VERSIONS;
         }
-        versions.entry(version).or_insert((at, 0)).1 += opens;
+        versions.entry(version).or_insert((timestamp, 0)).1 += opens;
         false
     }
 

@@ -29,107 +29,107 @@ fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEn
 
 #[test]
 fn paging_covers_all_files_in_both_directions() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let object = ObjectId::from_entropy([9; 17]);
     let mut written = Vec::new();
     for age in [2, 1, 0] {
-        let mut files = Files::open(folder.path()).unwrap();
-        let wanted = |pid| OpenDetails { object: object.to_string(), ..what(pid, "/bin/cat") };
+        let mut files = Files::open(dir.path()).unwrap();
+        let matching_open = |pid| OpenDetails { object: object.to_string(), ..what(pid, "/bin/cat") };
         let opens = (0..60)
-            .map(|pid| if pid % 3 == 0 { (record(pid).0, wanted(pid), 1) } else { record(pid) });
-        written.extend(files.write(opens).into_iter().filter(|one| one.what.pid % 3 == 0));
+            .map(|pid| if pid % 3 == 0 { (record(pid).0, matching_open(pid), 1) } else { record(pid) });
+        written.extend(files.write(opens).into_iter().filter(|entry| entry.what.pid % 3 == 0));
         let older = [(1, 2), (0, 1)].into_iter().filter(|_| age > 0);
         older.for_each(|(from, to)| {
-            drop(std::fs::rename(files::path(folder.path(), from), files::path(folder.path(), to)));
+            drop(std::fs::rename(files::path(dir.path(), from), files::path(dir.path(), to)));
         });
     }
     let filter = Filter { objects: vec![object], ..Filter::default() };
-    assert_eq!((paged(folder.path(), &filter, false), written.len()), (written.clone(), 60));
+    assert_eq!((paged(dir.path(), &filter, false), written.len()), (written.clone(), 60));
     written.reverse();
-    assert_eq!(paged(folder.path(), &filter, true), written);
-    let of_nobody = Filter { who: vec!["nobody".into()], ..filter };
-    assert_eq!(paged(folder.path(), &of_nobody, false), []);
+    assert_eq!(paged(dir.path(), &filter, true), written);
+    let unknown_caller = Filter { who: vec!["nobody".into()], ..filter };
+    assert_eq!(paged(dir.path(), &unknown_caller, false), []);
 }
 
 #[test]
 fn order_and_numbering_survive_reopening() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let mut written = Vec::new();
     for round in 0..3 {
-        let mut files = Files::open(folder.path()).unwrap();
-        assert_eq!(paged(folder.path(), &Filter::default(), false), written, "{round}");
+        let mut files = Files::open(dir.path()).unwrap();
+        assert_eq!(paged(dir.path(), &Filter::default(), false), written, "{round}");
         written.extend(files.write([record(1), record(round + 2)].into_iter()));
     }
-    assert_eq!(written.iter().map(|one| one.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
-    assert_eq!(verify(folder.path(), &|| true), Ok((1, 6)));
-    assert!(verify(folder.path(), &|| false).is_err(), "verification stops when canceled");
+    assert_eq!(written.iter().map(|entry| entry.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(verify(dir.path(), &|| true), Ok((1, 6)));
+    assert!(verify(dir.path(), &|| false).is_err(), "verification stops when canceled");
 }
 
 // Covers case 56 in docs/attacks.md.
 #[test]
 fn tampering_breaks_the_chain_but_torn_writes_do_not() {
-    let folder = coffer_testkit::folder();
-    let path = folder.path().join("opens.jsonl");
-    let mut files = Files::open(folder.path()).unwrap();
+    let dir = coffer_testkit::folder();
+    let path = dir.path().join("opens.jsonl");
+    let mut files = Files::open(dir.path()).unwrap();
     files.write((1..5).map(record));
     drop(files);
-    let whole = std::fs::read_to_string(&path).unwrap();
-    let lines: Vec<&str> = whole.lines().collect();
-    for (changed, is_whole) in [
-        (whole.replacen("\"PID\":2", "\"PID\":9", 1), false),
+    let original = std::fs::read_to_string(&path).unwrap();
+    let lines: Vec<&str> = original.lines().collect();
+    for (changed, is_valid) in [
+        (original.replacen("\"PID\":2", "\"PID\":9", 1), false),
         ([lines[0], lines[2], lines[3]].join("\n"), false),
         ([lines[1], lines[0], lines[2], lines[3]].join("\n"), false),
-        (whole.trim_end_matches(['"', '}', '\n']).to_owned(), true),
+        (original.trim_end_matches(['"', '}', '\n']).to_owned(), true),
     ] {
         std::fs::write(&path, &changed).unwrap();
-        assert_eq!(verify(folder.path(), &|| true).is_ok(), is_whole, "{changed}");
+        assert_eq!(verify(dir.path(), &|| true).is_ok(), is_valid, "{changed}");
     }
     // The log continues after a line that was truncated by a crash.
-    let mut files = Files::open(folder.path()).unwrap();
+    let mut files = Files::open(dir.path()).unwrap();
     assert_eq!(files.write([record(9)].into_iter())[0].number, 4);
-    assert_eq!(verify(folder.path(), &|| true), Ok((1, 4)));
+    assert_eq!(verify(dir.path(), &|| true), Ok((1, 4)));
 }
 
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn opens_from_many_processes_use_bounded_memory() {
-    let mut waiting = OpenBuffer::default();
+    let mut buffer = OpenBuffer::default();
     for pid in 1..=40_000 {
-        waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+        buffer.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
     }
     for number in 0..20_000 {
-        waiting.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")), 1);
+        buffer.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")), 1);
     }
     for uid in 0..20_000 {
-        waiting.count(Timestamp::default(), OpenDetails { uid, ..what(1_000_000, "/bin/cat") }, 1);
+        buffer.count(Timestamp::default(), OpenDetails { uid, ..what(1_000_000, "/bin/cat") }, 1);
     }
-    assert!(waiting.counted.len() <= 2 * TASK_LINES + 2, "{}", waiting.counted.len());
+    assert!(buffer.counted.len() <= 2 * TASK_LINES + 2, "{}", buffer.counted.len());
     let other = OpenDetails { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
-    waiting.count(Timestamp::default(), other.clone(), 1);
-    assert!(waiting.counted.contains_key(&other), "another task's open is not aggregated");
-    assert_eq!(waiting.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
+    buffer.count(Timestamp::default(), other.clone(), 1);
+    assert!(buffer.counted.contains_key(&other), "another task's open is not aggregated");
+    assert_eq!(buffer.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
 }
 
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn sustained_opens_do_not_evict_other_records() {
-    let mut waiting = OpenBuffer::default();
+    let mut buffer = OpenBuffer::default();
     let mut lines = 0;
     let mut times = 0;
     let mut written_at = 0;
     for secs in 0..10_000_u64 {
-        let at = Timestamp::from_nanos(secs * 1_000_000_000);
+        let timestamp = Timestamp::from_nanos(secs * 1_000_000_000);
         // The service's tasks are short-lived and keep being replaced.
         let task = TaskId::from_entropy([u8::try_from(secs / 100).unwrap(); 17]);
         for pid in 1..=70 {
-            waiting.count(at, OpenDetails { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
+            buffer.count(timestamp, OpenDetails { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
         }
-        waiting.is_ending = secs == 9_999;
-        let taken = waiting.take(secs);
-        written_at = if taken.is_empty() { written_at } else { secs };
+        buffer.is_ending = secs == 9_999;
+        let records = buffer.take(secs);
+        written_at = if records.is_empty() { written_at } else { secs };
         assert!(secs < written_at + 20, "counts are written promptly");
-        lines += taken.len();
-        times += taken.iter().map(|(_, (_, times))| times).sum::<u64>();
+        lines += records.len();
+        times += records.iter().map(|(_, (_, times))| times).sum::<u64>();
     }
     assert!(lines < 2_010, "{lines}");
     assert_eq!(times, 700_000, "every open is counted");
@@ -137,14 +137,14 @@ fn sustained_opens_do_not_evict_other_records() {
 
 #[test]
 fn first_open_of_secret_is_logged_promptly_despite_flood() {
-    let mut waiting = OpenBuffer::default();
+    let mut buffer = OpenBuffer::default();
     for pid in 1..2_000 {
-        waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
-        waiting.take(0);
+        buffer.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+        buffer.take(0);
     }
-    let prize = OpenDetails { object: "prize".to_owned(), ..what(1, "/bin/cat") };
-    waiting.count(Timestamp::default(), prize.clone(), 1);
-    assert_eq!(waiting.take(0), [(prize, (Timestamp::default(), 1))]);
+    let first_open = OpenDetails { object: "prize".to_owned(), ..what(1, "/bin/cat") };
+    buffer.count(Timestamp::default(), first_open.clone(), 1);
+    assert_eq!(buffer.take(0), [(first_open, (Timestamp::default(), 1))]);
 }
 
 // Covers case 55 in docs/attacks.md.
@@ -159,17 +159,17 @@ fn long_program_path_is_truncated() {
 #[test]
 fn record_delay_stays_bounded_under_frequent_rotation() {
     const SECS: u64 = 50_000;
-    let mut waiting = OpenBuffer::default();
+    let mut buffer = OpenBuffer::default();
     let mut lines = 0;
     let mut written = 0;
     for secs in 1..=SECS {
-        let at = Timestamp::from_nanos(secs * 1_000_000_000);
+        let timestamp = Timestamp::from_nanos(secs * 1_000_000_000);
         for pid in [1, 2] {
-            waiting.count(at, OpenDetails { version: secs, ..what(pid, "/bin/cat") }, 1);
+            buffer.count(timestamp, OpenDetails { version: secs, ..what(pid, "/bin/cat") }, 1);
         }
-        let taken = waiting.take(secs);
-        lines += taken.len();
-        written += taken.iter().map(|(_, (_, times))| times).sum::<u64>();
+        let records = buffer.take(secs);
+        lines += records.len();
+        written += records.iter().map(|(_, (_, times))| times).sum::<u64>();
         assert!(written / 2 + 90 > secs, "only {written} opens are written after {secs} s");
     }
     assert!(lines < 15_100, "{lines}");
@@ -177,16 +177,16 @@ fn record_delay_stays_bounded_under_frequent_rotation() {
 
 #[test]
 fn first_opens_are_logged_promptly_after_many_rotations() {
-    let mut waiting = OpenBuffer::default();
+    let mut buffer = OpenBuffer::default();
     for version in 1..=10_000 {
         let secs = version * 180;
-        let at = Timestamp::from_nanos(secs * 1_000_000_000);
-        let open = |pid| OpenDetails { version, ..what(pid, "/bin/cat") };
+        let timestamp = Timestamp::from_nanos(secs * 1_000_000_000);
+        let open_by = |pid| OpenDetails { version, ..what(pid, "/bin/cat") };
         // Opens of another secret use up the rate limit.
         for pid in 1..=20 {
-            waiting.count(at, OpenDetails { object: "other".into(), ..what(pid, "/bin/cat") }, 1);
+            buffer.count(timestamp, OpenDetails { object: "other".into(), ..what(pid, "/bin/cat") }, 1);
         }
-        waiting.count(at, open(1), 1);
-        assert!(waiting.take(secs).contains(&(open(1), (at, 1))), "version {version}");
+        buffer.count(timestamp, open_by(1), 1);
+        assert!(buffer.take(secs).contains(&(open_by(1), (timestamp, 1))), "version {version}");
     }
 }

@@ -94,7 +94,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
 }
 
 fn services(list: &v1::ListRegistrationsResponse) -> Response {
-    let all = list.instances.iter().map(|instance| AgentService {
+    let services = list.instances.iter().map(|instance| AgentService {
         id: &instance.id,
         service: &instance.service,
         tags: &instance.tags,
@@ -104,11 +104,11 @@ fn services(list: &v1::ListRegistrationsResponse) -> Response {
         weights: [("Passing", 1), ("Warning", 1)].into(),
         enable_tag_override: false,
     });
-    response::json(&all.map(|one| (one.id, one)).collect::<BTreeMap<_, _>>())
+    response::json(&services.map(|service| (service.id, service)).collect::<BTreeMap<_, _>>())
 }
 
 fn checks(list: &v1::ListRegistrationsResponse) -> Response {
-    let all = list.instances.iter().flat_map(|instance| {
+    let checks = list.instances.iter().flat_map(|instance| {
         instance.checks.iter().map(|check| AgentCheck {
             node: &list.node,
             id: &check.id,
@@ -122,5 +122,5 @@ fn checks(list: &v1::ListRegistrationsResponse) -> Response {
             kind: &check.kind,
         })
     });
-    response::json(&all.map(|one| (one.id, one)).collect::<BTreeMap<_, _>>())
+    response::json(&checks.map(|check| (check.id, check)).collect::<BTreeMap<_, _>>())
 }

@@ -19,42 +19,42 @@ use crate::{Channel, DATACENTER, response};
 
 pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
     request.require(&Method::GET)?;
-    let everything = request.read_call(CatalogRequest { blocking: request.blocking()? });
+    let unfiltered_query = request.read_call(CatalogRequest { blocking: request.blocking()? });
     match *path.splitn(3, '/').collect::<Vec<_>>() {
         ["catalog", "datacenters"] => Ok(response::json(&[DATACENTER])),
         ["catalog", "services"] => {
-            let found = client(&request).services(everything).await?.into_inner();
+            let catalog = client(&request).services(unfiltered_query).await?.into_inner();
             let services: BTreeMap<_, _> =
-                found.services.into_iter().map(|one| (one.name, one.tags)).collect();
-            Ok(response::indexed(found.index, response::json(&services)))
+                catalog.services.into_iter().map(|service| (service.name, service.tags)).collect();
+            Ok(response::indexed(catalog.index, response::json(&services)))
         }
         ["catalog", "nodes"] => {
-            let found = client(&request).nodes(everything).await?.into_inner();
-            Ok(list(found.index, found.nodes.iter().map(shapes::node)))
+            let catalog = client(&request).nodes(unfiltered_query).await?.into_inner();
+            Ok(list(catalog.index, catalog.nodes.iter().map(shapes::node)))
         }
         [_, "service" | "checks", ""] => Err(Failure::invalid("Missing service name")),
         [_, "node", ""] => Err(Failure::invalid("Missing node name")),
         ["health", "state", ""] => Err(Failure::invalid("Missing check state")),
         ["catalog", "service", name] => {
-            let found = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
-            Ok(list(found.index, found.instances.iter().map(shapes::catalog_entry)))
+            let catalog = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
+            Ok(list(catalog.index, catalog.instances.iter().map(shapes::catalog_entry)))
         }
         ["catalog", "node", name] => {
-            let found = instances(&request, Some(Scope::Node(name.to_owned()))).await?;
+            let catalog = instances(&request, Some(Scope::Node(name.to_owned()))).await?;
             let mut services = BTreeMap::new();
-            for (at, one) in found.instances.iter().enumerate() {
+            for (index, instance) in catalog.instances.iter().enumerate() {
                 // Tenants on one host may use the same ID. No ID contains a tab.
-                let is_taken = services.contains_key(&one.id);
-                let key = if is_taken { format!("{}\t{at}", one.id) } else { one.id.clone() };
-                services.insert(key, shapes::service(one));
+                let is_taken = services.contains_key(&instance.id);
+                let key = if is_taken { format!("{}\t{index}", instance.id) } else { instance.id.clone() };
+                services.insert(key, shapes::service(instance));
             }
-            let node = found.nodes.first().map(shapes::node);
+            let node = catalog.nodes.first().map(shapes::node);
             let body = node.map(|node| json!({"Node": node, "Services": services}));
-            Ok(response::indexed(found.index, response::json(&body)))
+            Ok(response::indexed(catalog.index, response::json(&body)))
         }
         ["health", "service", name] => {
-            let found = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
-            Ok(list(found.index, found.instances.iter().map(shapes::health_entry)))
+            let catalog = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
+            Ok(list(catalog.index, catalog.instances.iter().map(shapes::health_entry)))
         }
         ["health", "checks", name] => {
             checks(&request, Some(Scope::Service(name.to_owned())), "any").await
@@ -88,26 +88,26 @@ async fn checks(
     scope: Option<Scope>,
     state: &str,
 ) -> Result<Response, Failure> {
-    let is_everything = scope.is_none();
-    let found = instances(request, scope).await?;
+    let is_unscoped = scope.is_none();
+    let catalog = instances(request, scope).await?;
     // Traefik reloads only if this list differs, and would miss a change of address or port.
-    let of_nodes = found.nodes.iter().map(shapes::node_check).map(|mut check| {
-        if let Some(fields) = check.as_object_mut().filter(|_| is_everything) {
-            fields.insert("ModifyIndex".to_owned(), found.index.into());
+    let node_checks = catalog.nodes.iter().map(shapes::node_check).map(|mut check| {
+        if let Some(fields) = check.as_object_mut().filter(|_| is_unscoped) {
+            fields.insert("ModifyIndex".to_owned(), catalog.index.into());
         }
         check
     });
-    let all = of_nodes.chain(found.instances.iter().flat_map(shapes::checks));
+    let checks = node_checks.chain(catalog.instances.iter().flat_map(shapes::checks));
     let matches = |check: &Value| check.get("Status").is_some_and(|status| status == state);
-    Ok(list(found.index, all.filter(|check| state == "any" || matches(check))))
+    Ok(list(catalog.index, checks.filter(|check| state == "any" || matches(check))))
 }
 
 /// Encodes an array one item at a time, because a `Value` takes many times the memory of its text.
 fn list(index: u64, items: impl Iterator<Item = Value> + Clone) -> Response {
     struct Array<I>(I);
     impl<I: Iterator<Item = Value> + Clone> Serialize for Array<I> {
-        fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-            out.collect_seq(self.0.clone())
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq(self.0.clone())
         }
     }
     response::indexed(index, response::json(&Array(items)))

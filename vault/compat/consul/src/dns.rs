@@ -54,7 +54,7 @@ pub fn respond(
     seed: u64,
 ) -> Option<Vec<u8>> {
     // Responding to a response would let one forged packet start an endless loop between servers.
-    let message = Message::from_slice(message).ok().filter(|it| !it.header().qr())?;
+    let message = Message::from_slice(message).ok().filter(|message| !message.header().qr())?;
     let query = message.sole_question().ok();
     let edns = message.opt();
     let (code, mut records) = match parse(message).and_then(|query| resolve(&query, catalog)) {
@@ -116,15 +116,15 @@ fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, Opt
         return Err(OptRcode::REFUSED);
     }
     let address = |ip: IpAddr| {
-        let own = if ip.is_ipv4() { Rtype::A } else { Rtype::AAAA };
-        [own, Rtype::ANY].contains(&kind).then_some(Record::Address(ip))
+        let record_type = if ip.is_ipv4() { Rtype::A } else { Rtype::AAAA };
+        [record_type, Rtype::ANY].contains(&kind).then_some(Record::Address(ip))
     };
     Ok(match zone::find(labels, catalog).ok_or(OptRcode::NXDOMAIN)? {
         Entry::Apex if kind == Rtype::SOA => vec![Record::Soa],
         Entry::Apex | Entry::Branch => Vec::new(),
         Entry::Host(ip) => address(ip).into_iter().collect(),
-        Entry::Service(all) if kind == Rtype::SRV => all.into_iter().map(Record::Service).collect(),
-        Entry::Service(all) => all.iter().map(SocketAddr::ip).filter_map(address).collect(),
+        Entry::Service(addresses) if kind == Rtype::SRV => addresses.into_iter().map(Record::Service).collect(),
+        Entry::Service(addresses) => addresses.iter().map(SocketAddr::ip).filter_map(address).collect(),
     })
 }
 

@@ -35,7 +35,7 @@ impl From<v1::ConsulEntry> for Entry {
 pub(crate) async fn serve(request: ApiRequest, key: &str) -> Result<Response, Failure> {
     let is_prefix = request.has("recurse") && request.method != Method::PUT;
     let key = key.to_owned();
-    let changed = match request.method {
+    let reply = match request.method {
         Method::GET if request.has("keys") => return list(request, key).await,
         _ if key.is_empty() && !is_prefix => return Err(Failure::invalid("Missing key name")),
         Method::GET => return get(request, key, is_prefix).await,
@@ -51,7 +51,7 @@ pub(crate) async fn serve(request: ApiRequest, key: &str) -> Result<Response, Fa
         }
         _ => return Err(request.wrong_method()),
     };
-    Ok(response::json(&changed.get_ref().succeeded))
+    Ok(response::json(&reply.get_ref().succeeded))
 }
 
 async fn get(request: ApiRequest, key: String, is_prefix: bool) -> Result<Response, Failure> {

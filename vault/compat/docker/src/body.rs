@@ -21,11 +21,11 @@ const VALUES_MAX: usize = 100_000;
 
 /// Reads the whole body, up to the size limit.
 pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, HttpError> {
-    let all = timeout(DEADLINE, Limited::new(body, BYTES_MAX).collect()).await;
-    let all = all.map_err(|_| {
+    let collected = timeout(DEADLINE, Limited::new(body, BYTES_MAX).collect()).await;
+    let collected = collected.map_err(|_| {
         HttpError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
     })?;
-    let bytes = all.map_err(|_| {
+    let bytes = collected.map_err(|_| {
         let text = format!("the request body is incomplete or exceeds {BYTES_MAX} bytes");
         HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     })?;
@@ -36,14 +36,14 @@ pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, HttpError>
 /// times as much memory as its text.
 fn values_in(text: &[u8]) -> usize {
     let mut count = 1_usize;
-    let mut is_text = false;
+    let mut in_string = false;
     let mut is_escaped = false;
     for byte in text {
         match byte {
             _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_text,
-            b'"' => is_text = !is_text,
-            b',' | b'[' | b'{' if !is_text => count = count.saturating_add(1),
+            b'\\' => is_escaped = in_string,
+            b'"' => in_string = !in_string,
+            b',' | b'[' | b'{' if !in_string => count = count.saturating_add(1),
             _ => {}
         }
     }

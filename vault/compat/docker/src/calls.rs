@@ -68,7 +68,7 @@ async fn rpc_with_timeout<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, HttpError> {
     match timeout(limit, call).await {
-        Ok(answered) => Ok(answered?.into_inner()),
+        Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("context deadline exceeded").into()),
     }
 }

@@ -21,25 +21,25 @@ const NAME_BYTES_MAX: usize = 64;
 /// Returns the registry credentials from the request headers, or `None` if they are missing or
 /// anonymous.
 pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpError> {
-    let wrong = || HttpError::bad("invalid X-Registry-Auth header");
+    let invalid = || HttpError::bad("invalid X-Registry-Auth header");
     let Some(header) = headers.get("X-Registry-Auth") else { return Ok(None) };
     // Go clients send Base64 both with and without padding.
-    let text = header.to_str().map_err(|_| wrong())?.trim_end_matches('=');
+    let text = header.to_str().map_err(|_| invalid())?.trim_end_matches('=');
     let padded = format!("{text:=<width$}", width = text.len().div_ceil(4) * 4);
-    let words = URL_SAFE.decode(padded).map_err(|_| wrong())?;
-    let known: Value = serde_json::from_slice(&words).map_err(|_| wrong())?;
-    let says = |name: &str| known[name].as_str().is_some_and(|text| !text.is_empty());
+    let auth_json = URL_SAFE.decode(padded).map_err(|_| invalid())?;
+    let auth: Value = serde_json::from_slice(&auth_json).map_err(|_| invalid())?;
+    let has_field = |name: &str| auth[name].as_str().is_some_and(|text| !text.is_empty());
     let has_credentials =
-        ["username", "auth", "identitytoken", "registrytoken"].into_iter().any(says);
-    Ok(Some(words).filter(|_| has_credentials))
+        ["username", "auth", "identitytoken", "registrytoken"].into_iter().any(has_field);
+    Ok(Some(auth_json).filter(|_| has_credentials))
 }
 
 /// Returns a candidate secret name, such as `web.registry-auth`. Long service names are truncated
 /// and may collide, so later candidates get a numeric suffix.
-fn name_for(service: &str, at: usize) -> String {
-    let end = if at == 0 { ".registry-auth".to_owned() } else { format!(".registry-auth-{at}") };
-    let fits = service.floor_char_boundary(NAME_BYTES_MAX.saturating_sub(end.len()));
-    service.get(..fits).unwrap_or_default().to_owned() + &end
+fn name_for(service: &str, attempt: usize) -> String {
+    let suffix = if attempt == 0 { ".registry-auth".to_owned() } else { format!(".registry-auth-{attempt}") };
+    let prefix_len = service.floor_char_boundary(NAME_BYTES_MAX.saturating_sub(suffix.len()));
+    service.get(..prefix_len).unwrap_or_default().to_owned() + &suffix
 }
 
 /// Returns the first name that is free or already belongs to this service, along with the secret if
@@ -48,13 +48,13 @@ async fn find_secret(
     backend: &Backend,
     service: &str,
 ) -> Result<(String, Option<v1::Value>), HttpError> {
-    for name in (0..NAME_ATTEMPTS).map(|at| name_for(service, at)) {
-        let inspect = v1::InspectSecretRequest { reference: name.clone() };
-        let known = rpc(calls::secrets(&backend.calls).inspect(inspect)).await;
-        let known = known.ok().and_then(|known| known.value);
-        match known.filter(|known| is_named(known, &name)) {
-            Some(known) if !is_ours(&known, service) => {}
-            known => return Ok((name, known)),
+    for name in (0..NAME_ATTEMPTS).map(|attempt| name_for(service, attempt)) {
+        let request = v1::InspectSecretRequest { reference: name.clone() };
+        let response = rpc(calls::secrets(&backend.calls).inspect(request)).await;
+        let secret = response.ok().and_then(|secret| secret.value);
+        match secret.filter(|secret| is_named(secret, &name)) {
+            Some(secret) if !is_ours(&secret, service) => {}
+            existing => return Ok((name, existing)),
         }
     }
     let text = format!(
@@ -68,24 +68,24 @@ async fn find_secret(
 pub(crate) async fn store(
     backend: &Backend,
     service: &str,
-    words: Vec<u8>,
+    auth_json: Vec<u8>,
 ) -> Result<Grant, HttpError> {
-    let (name, known) = find_secret(backend, service).await?;
-    let secret_id = if let Some(known) = known {
+    let (name, existing) = find_secret(backend, service).await?;
+    let secret_id = if let Some(existing) = existing {
         let version = v1::NewVersion {
-            reference: known.id.clone(),
-            value: words,
+            reference: existing.id.clone(),
+            value: auth_json,
             expected: 0,
             is_object: false,
             expires: None,
         };
-        let rotate = v1::RotateSecretsRequest {
+        let request = v1::RotateSecretsRequest {
             versions: vec![version],
             only_changed: true,
             ..v1::RotateSecretsRequest::default()
         };
-        rpc(calls::secrets(&backend.calls).rotate(rotate)).await?;
-        known.id
+        rpc(calls::secrets(&backend.calls).rotate(request)).await?;
+        existing.id
     } else {
         let spec = v1::SecretSpec {
             name: name.clone(),
@@ -94,14 +94,14 @@ pub(crate) async fn store(
         };
         let value = v1::NewValue {
             spec: Some(spec),
-            value: words,
+            value: auth_json,
             version_limit: 0,
             is_object: false,
             expiry: None,
         };
-        let create = v1::CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
-        let made = rpc(calls::secrets(&backend.calls).create(create)).await?;
-        made.ids.into_iter().next().unwrap_or_default()
+        let request = v1::CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
+        let response = rpc(calls::secrets(&backend.calls).create(request)).await?;
+        response.ids.into_iter().next().unwrap_or_default()
     };
     Grant::for_registry(&secret_id, &name).map_err(|error| HttpError::bad(error.to_string()))
 }
@@ -112,19 +112,19 @@ fn is_named(value: &v1::Value, name: &str) -> bool {
 
 fn is_ours(value: &v1::Value, service: &str) -> bool {
     let labels = value.spec.as_ref().map(|spec| &spec.labels);
-    labels.and_then(|labels| labels.get(REGISTRY_AUTH_OF)).is_some_and(|of| of == service)
+    labels.and_then(|labels| labels.get(REGISTRY_AUTH_OF)).is_some_and(|owner| owner == service)
 }
 
 /// Removes a service's registry credentials after its create or update request has failed. Does
 /// nothing if the secret was not created for this service.
 pub(crate) async fn remove_unused(backend: &Backend, service: &str, registry: &Grant) {
     let reference = registry.object.to_string();
-    let inspect = v1::InspectSecretRequest { reference: reference.clone() };
-    let known = rpc(calls::secrets(&backend.calls).inspect(inspect)).await;
-    if known.is_ok_and(|known| known.value.is_some_and(|value| is_ours(&value, service))) {
+    let request = v1::InspectSecretRequest { reference: reference.clone() };
+    let response = rpc(calls::secrets(&backend.calls).inspect(request)).await;
+    if response.is_ok_and(|response| response.value.is_some_and(|value| is_ours(&value, service))) {
         // If removal fails, the secret simply stays in the list of secrets.
-        let remove = v1::RemoveSecretRequest { reference };
-        rpc(calls::secrets(&backend.calls).remove(remove)).await.ok();
+        let request = v1::RemoveSecretRequest { reference };
+        rpc(calls::secrets(&backend.calls).remove(request)).await.ok();
     }
 }
 
@@ -146,15 +146,15 @@ mod tests {
             let value = text.parse().unwrap();
             HeaderMap::from_iter([("x-registry-auth".parse().unwrap(), value)])
         };
-        let words = br#"{"username":"u","password":"p"}"#;
-        let encoded = URL_SAFE.encode(words);
-        assert_eq!(from_headers(&headers(&encoded)).unwrap().unwrap(), words);
-        assert_eq!(from_headers(&headers(encoded.trim_end_matches('='))).unwrap().unwrap(), words);
+        let auth_json = br#"{"username":"u","password":"p"}"#;
+        let encoded = URL_SAFE.encode(auth_json);
+        assert_eq!(from_headers(&headers(&encoded)).unwrap().unwrap(), auth_json);
+        assert_eq!(from_headers(&headers(encoded.trim_end_matches('='))).unwrap().unwrap(), auth_json);
         assert_eq!(from_headers(&HeaderMap::new()), Ok(None));
         assert_eq!(from_headers(&headers(&URL_SAFE.encode("{}"))), Ok(None));
         for text in ["?", &URL_SAFE.encode("hunter2")] {
-            let refused = from_headers(&headers(text)).unwrap_err().message;
-            assert_eq!(refused, "invalid X-Registry-Auth header");
+            let message = from_headers(&headers(text)).unwrap_err().message;
+            assert_eq!(message, "invalid X-Registry-Auth header");
         }
     }
 }

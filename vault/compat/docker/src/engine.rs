@@ -63,15 +63,15 @@ impl Engine {
         B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
         let mut sender = connect(&self.socket).await?;
-        let taken_over =
+        let on_upgrade =
             request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
-        let mut answer = sender.send_request(request).await.map_err(|error| broken(&error))?;
+        let mut response = sender.send_request(request).await.map_err(|error| broken(&error))?;
         let Some(client) =
-            taken_over.filter(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS)
+            on_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         else {
-            return Ok(answer.map(|body| body.map_err(Into::into).boxed_unsync()));
+            return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()));
         };
-        let engine = hyper::upgrade::on(&mut answer);
+        let engine = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             // There is nothing to relay if either side has disconnected.
             let (Ok(client), Ok(engine)) = tokio::join!(client, engine) else { return };
@@ -81,7 +81,7 @@ impl Engine {
                 tracing::debug!(%error, "a terminal connection failed");
             }
         });
-        let (head, _) = answer.into_parts();
+        let (head, _) = response.into_parts();
         Ok(Response::<Body>::from_parts(head, full_body(Bytes::new())))
     }
 
@@ -93,12 +93,12 @@ impl Engine {
     /// Returns the supported API versions, refreshing the cache if it is stale. Keeps the cached
     /// versions if the engine does not respond.
     pub(crate) async fn versions(&self) -> Versions {
-        let is_known = |at: Instant| at.elapsed() < VERSION_CACHE_TTL;
-        if !self.version_cache.lock().asked_at.is_some_and(is_known) {
-            let answer = timeout(VERSION_DEADLINE, self.get_json("/version")).await;
-            let said = answer.ok().and_then(Result::ok).and_then(|said| Versions::shared(&said));
+        let is_fresh = |time: Instant| time.elapsed() < VERSION_CACHE_TTL;
+        if !self.version_cache.lock().asked_at.is_some_and(is_fresh) {
+            let response = timeout(VERSION_DEADLINE, self.get_json("/version")).await;
+            let reported = response.ok().and_then(Result::ok).and_then(|reported| Versions::shared(&reported));
             let mut version_cache = self.version_cache.lock();
-            version_cache.versions = said.or(version_cache.versions);
+            version_cache.versions = reported.or(version_cache.versions);
             version_cache.asked_at = Some(Instant::now());
         }
         self.known_versions()

@@ -35,18 +35,18 @@ pub(crate) async fn follow(
     query: &Query,
     request: Request<Incoming>,
 ) -> HttpResult {
-    let known = [&["type", "event", "scope", "label"], KINDS, KINDS_OF_ENGINE].concat();
-    let wanted = query.wanted(&known)?;
-    let lines = if !asks_for(&wanted, "local", KINDS_OF_ENGINE, KINDS) {
-        of_swarm(backend, query, wanted).await?
-    } else if !asks_for(&wanted, "swarm", KINDS, KINDS_OF_ENGINE) {
+    let filter_names = [&["type", "event", "scope", "label"], KINDS, KINDS_OF_ENGINE].concat();
+    let filters = query.wanted(&filter_names)?;
+    let lines = if !asks_for(&filters, "local", KINDS_OF_ENGINE, KINDS) {
+        of_swarm(backend, query, filters).await?
+    } else if !asks_for(&filters, "swarm", KINDS, KINDS_OF_ENGINE) {
         of_engine(backend, request).await?
     } else {
-        match (of_swarm(backend, query, wanted).await, of_engine(backend, request).await) {
-            (Ok(own), Ok(other)) if query.text("until").is_empty() => until_one_ends(own, other),
-            (Ok(own), Ok(other)) => Box::pin(own.merge(other)),
-            (Ok(one), Err(_)) | (Err(_), Ok(one)) => one,
-            (Err(refused), Err(_)) => return Err(refused),
+        match (of_swarm(backend, query, filters).await, of_engine(backend, request).await) {
+            (Ok(swarm), Ok(engine)) if query.text("until").is_empty() => until_one_ends(swarm, engine),
+            (Ok(swarm), Ok(engine)) => Box::pin(swarm.merge(engine)),
+            (Ok(lines), Err(_)) | (Err(_), Ok(lines)) => lines,
+            (Err(error), Err(_)) => return Err(error),
         }
     };
     let frames = lines.map(|lines| lines.map(|lines| Frame::data(Bytes::from(lines))));
@@ -54,17 +54,17 @@ pub(crate) async fn follow(
 }
 
 /// Returns whether the filters can match an event with this scope and one of these types.
-fn asks_for(wanted: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
-    wanted.admits("scope", |wanted| wanted == scope)
-        && wanted.admits("type", |kind| kinds.contains(&kind))
-        && other_kinds.iter().all(|kind| wanted.admits(kind, |_| false))
+fn asks_for(filters: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
+    filters.admits("scope", |requested| requested == scope)
+        && filters.admits("type", |kind| kinds.contains(&kind))
+        && other_kinds.iter().all(|kind| filters.admits(kind, |_| false))
 }
 
 /// Merges two streams into one that ends as soon as either input ends. A client reconnects when its
 /// stream ends, but would not notice if only one source stopped.
-fn until_one_ends(one: Lines, other: Lines) -> Lines {
+fn until_one_ends(first: Lines, second: Lines) -> Lines {
     let with_end = |lines: Lines| lines.map(Some).chain(stream::iter([None]));
-    Box::pin(with_end(one).merge(with_end(other)).map_while(|lines| lines))
+    Box::pin(with_end(first).merge(with_end(second)).map_while(|lines| lines))
 }
 
 async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Lines, HttpError> {
@@ -74,11 +74,11 @@ async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Line
         let text = "the Docker Engine on this machine rejected the request for events: check the API version";
         return Err(HttpError::new(head.status, text));
     }
-    let mut rest = Vec::new();
-    Ok(Box::pin(body.into_data_stream().map(move |piece| {
-        rest.extend_from_slice(&piece?);
-        let lines = take_local(&mut rest);
-        if rest.len() > LINE_BYTES_MAX {
+    let mut buffer = Vec::new();
+    Ok(Box::pin(body.into_data_stream().map(move |chunk| {
+        buffer.extend_from_slice(&chunk?);
+        let lines = take_local(&mut buffer);
+        if buffer.len() > LINE_BYTES_MAX {
             return Err("an event from the Docker Engine is too large".into());
         }
         Ok(lines)
@@ -87,38 +87,38 @@ async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Line
 
 /// Drains all complete lines from the buffer. Skips the engine's swarm events, which belong to a
 /// different swarm.
-fn take_local(read: &mut Vec<u8>) -> Vec<u8> {
-    let end = read.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-    let lines: Vec<u8> = read.drain(..end).collect();
+fn take_local(buffer: &mut Vec<u8>) -> Vec<u8> {
+    let end = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |position| position + 1);
+    let lines: Vec<u8> = buffer.drain(..end).collect();
     let is_local = |line: &&[u8]| {
         serde_json::from_slice::<Value>(line).is_ok_and(|event| event["scope"] != "swarm")
     };
     lines.split_inclusive(|byte| *byte == b'\n').filter(is_local).flatten().copied().collect()
 }
 
-async fn of_swarm(backend: &Backend, query: &Query, wanted: Pairs) -> Result<Lines, HttpError> {
+async fn of_swarm(backend: &Backend, query: &Query, filters: Pairs) -> Result<Lines, HttpError> {
     let since = time::parse(query.text("since"))?;
     let until = time::parse(query.text("until"))?;
     // With `since`, replay the past events that are still retained.
     let after = since.map(|_| 0);
     let request = v1::WatchEventsRequest { after, only_past: false, until };
     let events = rpc(calls::events(&backend.calls).watch(request)).await?;
-    let is_wanted = move |event: &v1::Event| {
-        let by_object = |kind: &str| {
-            wanted.admits(kind, |one| event.kind == kind && (one == event.id || one == event.name))
+    let is_match = move |event: &v1::Event| {
+        let matches_object = |kind: &str| {
+            filters.admits(kind, |reference| event.kind == kind && (reference == event.id || reference == event.name))
         };
         KINDS.contains(&event.kind.as_str())
             && since.is_none_or(|since| event.at >= since)
             && until.is_none_or(|until| event.at <= until)
-            && wanted.admits("type", |kind| kind == event.kind)
-            && wanted.admits("event", |action| action == event.action)
-            && wanted.admits("scope", |scope| scope == "swarm")
-            && KINDS.iter().all(|kind| by_object(kind))
-            && wanted.admits_labels("label", &attributes(event))
-            && KINDS_OF_ENGINE.iter().all(|kind| wanted.admits(kind, |_| false))
+            && filters.admits("type", |kind| kind == event.kind)
+            && filters.admits("event", |action| action == event.action)
+            && filters.admits("scope", |scope| scope == "swarm")
+            && KINDS.iter().all(|kind| matches_object(kind))
+            && filters.admits_labels("label", &attributes(event))
+            && KINDS_OF_ENGINE.iter().all(|kind| filters.admits(kind, |_| false))
     };
     let lines = events.filter_map(move |event| match event {
-        Ok(event) if is_wanted(&event) => Some(Ok(line(&event).into_bytes())),
+        Ok(event) if is_match(&event) => Some(Ok(line(&event).into_bytes())),
         Ok(_) => None,
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
@@ -131,7 +131,7 @@ fn attributes(event: &v1::Event) -> BTreeMap<String, String> {
 }
 
 fn line(event: &v1::Event) -> String {
-    let shown = json!({
+    let object = json!({
         "Type": event.kind,
         "Action": event.action,
         "Actor": { "ID": event.id, "Attributes": attributes(event) },
@@ -139,7 +139,7 @@ fn line(event: &v1::Event) -> String {
         "time": event.at / 1_000_000_000,
         "timeNano": event.at,
     });
-    format!("{shown}\n")
+    format!("{object}\n")
 }
 
 #[cfg(test)]
@@ -157,17 +157,17 @@ mod tests {
             ("container", "web", (false, true)),
             ("scope", "local", (false, true)),
         ] {
-            let wanted = Pairs::of(vec![(key.to_owned(), value.to_owned())], &[key]).unwrap();
-            let swarm = asks_for(&wanted, "swarm", KINDS, KINDS_OF_ENGINE);
-            let engine = asks_for(&wanted, "local", KINDS_OF_ENGINE, KINDS);
+            let filters = Pairs::of(vec![(key.to_owned(), value.to_owned())], &[key]).unwrap();
+            let swarm = asks_for(&filters, "swarm", KINDS, KINDS_OF_ENGINE);
+            let engine = asks_for(&filters, "local", KINDS_OF_ENGINE, KINDS);
             assert_eq!((swarm, engine), expected, "{key}={value}");
         }
     }
 
     #[test]
     fn only_complete_local_engine_events_are_forwarded() {
-        let mut read = b"{\"scope\":\"local\"}\n{\"scope\":\"swarm\"}\n{\"sco".to_vec();
-        assert_eq!(take_local(&mut read), b"{\"scope\":\"local\"}\n");
-        assert_eq!(read, b"{\"sco");
+        let mut buffer = b"{\"scope\":\"local\"}\n{\"scope\":\"swarm\"}\n{\"sco".to_vec();
+        assert_eq!(take_local(&mut buffer), b"{\"scope\":\"local\"}\n");
+        assert_eq!(buffer, b"{\"sco");
     }
 }

@@ -26,8 +26,8 @@ impl HttpError {
     }
 
     /// Returns the error for a Docker feature that Coffer does not support.
-    pub(crate) fn unsupported(what: &str) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not supported by this swarm"))
+    pub(crate) fn unsupported(feature: &str) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, format!("{feature} is not supported by this swarm"))
     }
 
     /// Returns the error for a request that needs an engine when none is available to the caller.
@@ -60,15 +60,15 @@ impl From<RequestJsonError> for HttpError {
     fn from(error: RequestJsonError) -> Self {
         match error {
             RequestJsonError::Bad(text) => Self::bad(text),
-            RequestJsonError::Unsupported(what) => Self::unsupported(&what),
+            RequestJsonError::Unsupported(feature) => Self::unsupported(&feature),
         }
     }
 }
 
 impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
-        let standing = status.metadata().get(NODE_STATE_KEY).and_then(|value| value.to_str().ok());
-        let text = match standing {
+        let node_state = status.metadata().get(NODE_STATE_KEY).and_then(|value| value.to_str().ok());
+        let text = match node_state {
             Some("none") => NO_CLUSTER,
             Some("locked") => LOCKED,
             Some(_) => status.message(),
@@ -131,15 +131,15 @@ mod tests {
                 "rpc error: code = Unknown desc = The swarm does not have a leader. Look",
             ),
         ] {
-            let refused = HttpError::from(status);
-            assert_eq!((refused.status.as_u16(), refused.message.as_str()), (code, message));
+            let error = HttpError::from(status);
+            assert_eq!((error.status.as_u16(), error.message.as_str()), (code, message));
         }
     }
 
     #[test]
     fn lookup_errors_omit_the_grpc_prefix() {
-        let refused = HttpError::from(Status::not_found("secret x not found")).without_rpc_prefix();
-        assert_eq!(refused, HttpError::new(StatusCode::NOT_FOUND, "secret x not found"));
+        let error = HttpError::from(Status::not_found("secret x not found")).without_rpc_prefix();
+        assert_eq!(error, HttpError::new(StatusCode::NOT_FOUND, "secret x not found"));
     }
 
     #[test]

@@ -86,7 +86,7 @@ fn architecture() -> &'static str {
 
 /// Handles `/info`. If there is a local engine, returns its response with our own `Swarm` section.
 pub(crate) async fn info(backend: &Backend) -> HttpResult {
-    let own = || {
+    let default_info = || {
         json!({
             "ServerVersion": VERSION,
             "OperatingSystem": "Coffer",
@@ -96,12 +96,12 @@ pub(crate) async fn info(backend: &Backend) -> HttpResult {
     };
     let mut info = match &backend.engine {
         // The swarm keeps working when the engine is down.
-        Some(engine) => engine.get_json("/info").await.unwrap_or_else(|refused| {
-            let mut info = own();
-            info["Warnings"] = json!([format!("WARNING: {}", refused.message)]);
+        Some(engine) => engine.get_json("/info").await.unwrap_or_else(|error| {
+            let mut info = default_info();
+            info["Warnings"] = json!([format!("WARNING: {}", error.message)]);
             info
         }),
-        None => own(),
+        None => default_info(),
     };
     info["Swarm"] = of_swarm(backend).await;
     ok(&info)
@@ -111,7 +111,7 @@ async fn of_swarm(backend: &Backend) -> Value {
     let status = swarm::status(backend).await;
     let (state, is_manager) = node_state(status.as_ref());
     let status = status.unwrap_or_default();
-    let mut shown = json!({
+    let mut info = json!({
         "NodeID": status.node_id,
         "NodeAddr": "",
         "LocalNodeState": state,
@@ -121,28 +121,28 @@ async fn of_swarm(backend: &Backend) -> Value {
     });
     if !is_manager {
         if let Some(worker) = status.worker {
-            shown["RemoteManagers"] = json!([{ "NodeID": "", "Addr": worker.manager_addr }]);
+            info["RemoteManagers"] = json!([{ "NodeID": "", "Addr": worker.manager_addr }]);
         }
-        return shown;
+        return info;
     }
-    let own = status.managers.iter().find(|manager| manager.node_id == status.node_id);
-    let host = own.and_then(|own| own.addr.rsplit_once(':')).map_or("", |(host, _)| host);
-    shown["NodeAddr"] = host.into();
-    let remote = |one: &v1::ManagerState| json!({ "NodeID": one.node_id, "Addr": one.addr });
-    shown["RemoteManagers"] = status.managers.iter().map(remote).collect();
+    let local = status.managers.iter().find(|manager| manager.node_id == status.node_id);
+    let host = local.and_then(|local| local.addr.rsplit_once(':')).map_or("", |(host, _)| host);
+    info["NodeAddr"] = host.into();
+    let to_json = |manager: &v1::ManagerState| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
+    info["RemoteManagers"] = status.managers.iter().map(to_json).collect();
     // Both calls need a quorum. If there is none, still report what this node knows locally.
     match (nodes::all(backend).await, swarm::cluster(backend).await) {
-        (Ok(known), Ok(cluster)) => {
-            let managers = known.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);
+        (Ok(listing), Ok(cluster)) => {
+            let managers = listing.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);
             let managers = managers.count();
-            shown["Managers"] = managers.into();
+            info["Managers"] = managers.into();
             if managers == 2 {
-                shown["Warnings"] = json!([TWO_MANAGERS]);
+                info["Warnings"] = json!([TWO_MANAGERS]);
             }
-            shown["Nodes"] = known.nodes.len().into();
-            shown["Cluster"] = cluster;
+            info["Nodes"] = listing.nodes.len().into();
+            info["Cluster"] = cluster;
         }
-        (Err(refused), _) | (_, Err(refused)) => shown["Error"] = refused.message.into(),
+        (Err(error), _) | (_, Err(error)) => info["Error"] = error.message.into(),
     }
-    shown
+    info
 }

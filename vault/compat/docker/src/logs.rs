@@ -85,27 +85,27 @@ async fn follow(
         tail,
         since: time::parse(query.text("since"))?.unwrap_or(0),
     };
-    let known = nodes::all(backend).await?.nodes.into_iter();
-    let wanted = LogOptions {
+    let nodes = nodes::all(backend).await?.nodes.into_iter();
+    let options = LogOptions {
         streams,
         timestamps: query.flag("timestamps"),
         details: query.flag("details"),
         is_raw,
         task,
         service,
-        nodes: known.map(|node| (node.hostname, node.id)).collect(),
+        nodes: nodes.map(|node| (node.hostname, node.id)).collect(),
     };
     let lines = rpc(calls::services(&backend.calls).logs(request)).await?;
     let frames = lines.filter_map(move |line| match line {
-        Ok(line) => wanted.frame(&line).map(|bytes| Ok(Frame::data(Bytes::from(bytes)))),
+        Ok(line) => options.frame(&line).map(|bytes| Ok(Frame::data(Bytes::from(bytes)))),
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
-    let kind = if version >= MULTIPLEXED_SINCE && !is_raw {
+    let content_type = if version >= MULTIPLEXED_SINCE && !is_raw {
         "application/vnd.docker.multiplexed-stream"
     } else {
         "application/vnd.docker.raw-stream"
     };
-    Ok(plain(StatusCode::OK, kind, StreamBody::new(frames).boxed_unsync()))
+    Ok(plain(StatusCode::OK, content_type, StreamBody::new(frames).boxed_unsync()))
 }
 
 impl LogOptions {
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn log_frame_has_stream_length_and_details() {
-        let wanted = LogOptions {
+        let options = LogOptions {
             streams: vec![2],
             timestamps: true,
             details: true,
@@ -165,12 +165,12 @@ mod tests {
             ..v1::LogsChunk::default()
         };
         line.set_stream(v1::LogStream::Stderr);
-        let frame = wanted.frame(&line).unwrap();
+        let frame = options.frame(&line).unwrap();
         let text = "1970-01-01T00:00:00.000000000Z com.docker.swarm.node.id=n,\
                     com.docker.swarm.service.id=s,com.docker.swarm.task.id=t hi\n";
         assert_eq!(frame[..8], [2, 0, 0, 0, 0, 0, 0, u8::try_from(text.len()).unwrap()]);
         assert_eq!(String::from_utf8(frame[8..].to_vec()).unwrap(), text);
         line.set_stream(v1::LogStream::Stdout);
-        assert!(wanted.frame(&line).is_none());
+        assert!(options.frame(&line).is_none());
     }
 }

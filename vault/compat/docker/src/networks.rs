@@ -56,11 +56,11 @@ pub(crate) async fn handle(
             let (head, body) = request.into_parts();
             let bytes = body::all(body).await?;
             let value = body::json(&head, &bytes)?;
-            let given = JsonObject::of(&value)?;
-            let is_of_stack = given.labels("Labels")?.contains_key(STACK);
-            if is_of_stack || given.text("Driver")? == "overlay" || given.text("Scope")? == "swarm"
+            let fields = JsonObject::of(&value)?;
+            let is_in_stack = fields.labels("Labels")?.contains_key(STACK);
+            if is_in_stack || fields.text("Driver")? == "overlay" || fields.text("Scope")? == "swarm"
             {
-                return create(backend, given, is_of_stack).await;
+                return create(backend, fields, is_in_stack).await;
             }
             forward(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
@@ -85,8 +85,8 @@ pub(crate) async fn handle(
     }
 }
 
-/// Forwards a request to the engine. If there is no engine, fails with the message `without`.
-async fn forward<B>(backend: &Backend, without: &str, request: Request<B>) -> HttpResult
+/// Forwards a request to the engine. If there is no engine, fails with the message `no_engine_message`.
+async fn forward<B>(backend: &Backend, no_engine_message: &str, request: Request<B>) -> HttpResult
 where
     B: hyper::body::Body<Data = hyper::body::Bytes, Error: std::error::Error + Send + Sync>
         + Send
@@ -94,7 +94,7 @@ where
 {
     match &backend.engine {
         Some(engine) => engine.forward(request).await,
-        None => Err(HttpError::new(StatusCode::NOT_FOUND, without)),
+        None => Err(HttpError::new(StatusCode::NOT_FOUND, no_engine_message)),
     }
 }
 
@@ -103,20 +103,20 @@ where
 async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     match all(backend).await {
         Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),
-        all => all,
+        result => result,
     }
 }
 
 async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
-    let mut all: BTreeMap<String, Network> = BTreeMap::new();
+    let mut networks: BTreeMap<String, Network> = BTreeMap::new();
     let mut services = services::all(backend).await?;
     while let Some(service) = services.try_next().await? {
         let stack = service.spec.labels.as_map().get(STACK);
         for Attachment { network: name, .. } in service.spec.task.networks() {
-            let network = all.entry(name.clone()).or_default();
+            let network = networks.entry(name.clone()).or_default();
             network.used_by = Some(service.spec.name.to_string());
-            let own = stack.filter(|stack| name.starts_with(&format!("{stack}_")));
-            network.labels.extend(own.map(|stack| (STACK.to_owned(), stack.clone())));
+            let owner = stack.filter(|stack| name.starts_with(&format!("{stack}_")));
+            network.labels.extend(owner.map(|stack| (STACK.to_owned(), stack.clone())));
         }
     }
     let filters = vec![v1::Filter { key: "label".to_owned(), value: NETWORK_LABEL.to_owned() }];
@@ -133,17 +133,17 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
             let v1::SecretSpec { name, mut labels, .. } = spec.unwrap_or_default();
             let Some(name) = name.strip_suffix(CONFIG_SUFFIX) else { continue };
             labels.remove(NETWORK_LABEL);
-            let network = all.entry(name.to_owned()).or_default();
+            let network = networks.entry(name.to_owned()).or_default();
             (network.labels, network.config) = (labels, Some(id));
         }
         after = Some(page.next).filter(|next| !next.is_empty());
     }
-    Ok(all)
+    Ok(networks)
 }
 
 /// Returns the network's name, rejecting any options that a bridge cannot honor.
-fn parse_name(given: JsonObject<'_>) -> Result<String, HttpError> {
-    given.only(&[
+fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
+    fields.only(&[
         "Name",
         "CheckDuplicate",
         "Driver",
@@ -154,31 +154,31 @@ fn parse_name(given: JsonObject<'_>) -> Result<String, HttpError> {
         "IPAM",
         "EnableIPv4",
     ])?;
-    let driver = given.text("Driver")?;
+    let driver = fields.text("Driver")?;
     if !["", "overlay", "bridge"].contains(&driver.as_str()) {
         return Err(HttpError::unsupported(&format!("network driver {driver}")));
     }
     // `encrypted` is safe to accept, because traffic never leaves the node.
-    given.object("Options")?.only(&["encrypted"])?;
-    let ipam = given.object("IPAM")?;
+    fields.object("Options")?.only(&["encrypted"])?;
+    let ipam = fields.object("IPAM")?;
     if ipam.only(&["Driver"]).is_err() || !["", "default"].contains(&ipam.text("Driver")?.as_str())
     {
         return Err(HttpError::unsupported("IPAM (network subnets and addresses)"));
     }
-    let named = Attachment::parse(given.text("Name")?, Vec::new());
-    Ok(named.map_err(|error| HttpError::bad(error.to_string()))?.network)
+    let attachment = Attachment::parse(fields.text("Name")?, Vec::new());
+    Ok(attachment.map_err(|error| HttpError::bad(error.to_string()))?.network)
 }
 
 /// Creates a swarm network. A stack's network needs no placeholder config, because its services are
 /// created right afterward.
-async fn create(backend: &Backend, given: JsonObject<'_>, is_of_stack: bool) -> HttpResult {
-    let name = parse_name(given)?;
-    if !is_of_stack {
+async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) -> HttpResult {
+    let name = parse_name(fields)?;
+    if !is_in_stack {
         if all(backend).await?.contains_key(&name) {
             let text = format!("network with name {name} already exists");
             return Err(HttpError::new(StatusCode::CONFLICT, text));
         }
-        let mut labels = given.labels("Labels")?;
+        let mut labels = fields.labels("Labels")?;
         labels.insert(NETWORK_LABEL.to_owned(), name.clone());
         let spec =
             v1::SecretSpec { name: format!("{name}{CONFIG_SUFFIX}"), labels, ..Default::default() };
@@ -211,35 +211,35 @@ fn to_json(id: &str, name: &str, network: &Network) -> Value {
     json!({ "Name": name, "Id": id, "Scope": "swarm", "Driver": "bridge", "Attachable": true, "Labels": network.labels })
 }
 
-fn matches_filters(wanted: &Pairs, name: &str, network: &Network) -> bool {
+fn matches_filters(filters: &Pairs, name: &str, network: &Network) -> bool {
     let is_dangling = network.used_by.is_none();
-    wanted.admits_labels("label", &network.labels)
-        && wanted.admits("name", |part| name.contains(part))
-        && wanted.admits("id", |start| name.starts_with(start))
+    filters.admits_labels("label", &network.labels)
+        && filters.admits("name", |part| name.contains(part))
+        && filters.admits("id", |start| name.starts_with(start))
         // Also match `overlay`, because scripts filter by the driver they created the network with.
-        && wanted.admits("driver", |driver| ["bridge", "overlay"].contains(&driver))
-        && wanted.admits("scope", |scope| scope == "swarm")
-        && wanted.admits("type", |kind| kind == "custom")
-        && wanted.admits("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
+        && filters.admits("driver", |driver| ["bridge", "overlay"].contains(&driver))
+        && filters.admits("scope", |scope| scope == "swarm")
+        && filters.admits("type", |kind| kind == "custom")
+        && filters.admits("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
 }
 
 async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> HttpResult {
-    let wanted = query.wanted(FILTERS)?;
+    let filters = query.wanted(FILTERS)?;
     let is_for_stack = query.text("filters").contains(STACK);
-    let all = if is_for_stack { all(backend).await? } else { all_beside_engine(backend).await? };
+    let networks = if is_for_stack { all(backend).await? } else { all_beside_engine(backend).await? };
     let prefix = if is_for_stack { STACK_ID_PREFIX } else { "" };
-    let own = all.iter().filter(|(name, network)| matches_filters(&wanted, name, network));
-    let mut listed: Vec<_> =
-        own.map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network)).collect();
+    let matching = networks.iter().filter(|(name, network)| matches_filters(&filters, name, network));
+    let mut items: Vec<_> =
+        matching.map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network)).collect();
     if let Some(engine) = backend.engine.as_ref().filter(|_| !is_for_stack) {
-        if listed.is_empty() {
+        if items.is_empty() {
             return engine.forward(request).await;
         }
         let path = request.uri().path_and_query().map_or("/networks", |path| path.as_str());
-        let theirs = engine.get_json(path).await?;
+        let engine_networks = engine.get_json(path).await?;
         // Skip the bridges that back swarm networks, which are already listed.
-        let is_other = |one: &&Value| !one["Labels"][NETWORK_LABEL].is_string();
-        listed.extend(theirs.as_array().into_iter().flatten().filter(is_other).cloned());
+        let is_engine_only = |network: &&Value| !network["Labels"][NETWORK_LABEL].is_string();
+        items.extend(engine_networks.as_array().into_iter().flatten().filter(is_engine_only).cloned());
     }
-    ok(&listed.into())
+    ok(&items.into())
 }

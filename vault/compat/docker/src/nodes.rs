@@ -33,25 +33,25 @@ pub(crate) async fn all(backend: &Backend) -> Result<v1::ListNodesResponse, Http
 
 async fn find(backend: &Backend, reference: &str) -> Result<v1::Node, HttpError> {
     let request = v1::InspectNodeRequest { reference: reference.to_owned() };
-    let found = rpc(calls::nodes(&backend.calls).inspect(request)).await;
-    Ok(found.map_err(HttpError::without_rpc_prefix)?.node.unwrap_or_default())
+    let response = rpc(calls::nodes(&backend.calls).inspect(request)).await;
+    Ok(response.map_err(HttpError::without_rpc_prefix)?.node.unwrap_or_default())
 }
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
-    let wanted = query.wanted(FILTERS)?;
+    let filters = query.wanted(FILTERS)?;
     query.require_one_of("role", &["manager", "worker"])?;
     query.require_one_of("membership", &["accepted", "pending"])?;
     let trust = root_certificate::trust(backend).await?;
-    let is_wanted = |node: &&v1::Node| {
-        wanted.admits("id", |id| node.id.starts_with(id))
-            && wanted.admits("name", |name| node.hostname.starts_with(name))
-            && wanted.admits("role", |wanted| wanted == node.role().word())
-            && wanted.admits("membership", |wanted| wanted == "accepted")
-            && wanted.admits_labels("node.label", &node.labels)
-            && wanted.admits_labels("label", &node.engine_labels)
+    let is_match = |node: &&v1::Node| {
+        filters.admits("id", |id| node.id.starts_with(id))
+            && filters.admits("name", |name| node.hostname.starts_with(name))
+            && filters.admits("role", |role| role == node.role().word())
+            && filters.admits("membership", |membership| membership == "accepted")
+            && filters.admits_labels("node.label", &node.labels)
+            && filters.admits_labels("label", &node.engine_labels)
     };
     let nodes = all(backend).await?.nodes;
-    ok(&nodes.iter().filter(is_wanted).map(|node| node_json(node, &trust)).collect())
+    ok(&nodes.iter().filter(is_match).map(|node| node_json(node, &trust)).collect())
 }
 
 pub(crate) async fn inspect(backend: &Backend, reference: &str) -> HttpResult {
@@ -85,19 +85,19 @@ pub(crate) async fn update(
     body: &Value,
 ) -> HttpResult {
     let expected = query.version("node")?;
-    let given = JsonObject::of(body)?;
-    if !given.text("Name")?.is_empty() {
+    let fields = JsonObject::of(body)?;
+    if !fields.text("Name")?.is_empty() {
         return Err(HttpError::unsupported("the Name of a node (use a label)"));
     }
-    given.only(&["Labels", "Role", "Availability"])?;
-    let role = role_from(&given.text("Role")?)?;
-    let labels = given.labels("Labels")?;
-    let availability = availability_from(&given.text("Availability")?)?;
+    fields.only(&["Labels", "Role", "Availability"])?;
+    let role = role_from(&fields.text("Role")?)?;
+    let labels = fields.labels("Labels")?;
+    let availability = availability_from(&fields.text("Availability")?)?;
     let node = find(backend, reference).await?;
     let request = v1::UpdateNodeRequest {
         reference: node.id.clone(),
         role: Some(role.into()).filter(|role| *role != node.role),
-        availability: Some(availability.into()).filter(|wanted| *wanted != node.availability),
+        availability: Some(availability.into()).filter(|desired| *desired != node.availability),
         label_rm: missing(&node.labels, &labels),
         label_add: added(&node.labels, labels),
         expected: Some(expected),

@@ -27,7 +27,7 @@ impl Query {
 
     /// Returns a parameter's value, or an empty string if it is missing.
     pub(crate) fn text(&self, name: &str) -> &str {
-        self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
+        self.0.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 
     /// Parses a boolean as Docker does: anything that is not empty or explicitly false is true.
@@ -37,12 +37,12 @@ impl Query {
     }
 
     /// Returns the object version that an update is based on.
-    pub(crate) fn version(&self, of: &str) -> Result<u64, HttpError> {
+    pub(crate) fn version(&self, kind: &str) -> Result<u64, HttpError> {
         match self.text("version").parse() {
             // No object has version 0, and the underlying API would treat it as "any version".
             Ok(0) => Err(HttpError::out_of_sequence()),
             Ok(version) => Ok(version),
-            Err(_) => Err(HttpError::bad(format!("invalid {of} version"))),
+            Err(_) => Err(HttpError::bad(format!("invalid {kind} version"))),
         }
     }
 
@@ -53,14 +53,14 @@ impl Query {
             return Ok(Vec::new());
         }
         let invalid = || HttpError::bad("invalid filter");
-        let Ok(Value::Object(given)) = serde_json::from_str(text) else { return Err(invalid()) };
+        let Ok(Value::Object(object)) = serde_json::from_str(text) else { return Err(invalid()) };
         let mut filters = Vec::new();
-        for (name, values) in given {
+        for (name, values) in object {
             let values: Vec<String> = match values {
                 Value::Object(values) => values
                     .into_iter()
                     .filter(|(_, is_set)| *is_set != false)
-                    .map(|one| one.0)
+                    .map(|pair| pair.0)
                     .collect(),
                 Value::Array(values) => {
                     let texts = values.iter().map(|value| value.as_str().map(str::to_owned));
@@ -76,21 +76,21 @@ impl Query {
         Ok(filters)
     }
 
-    /// Rejects filter values that are not in `words`, since returning an empty list would hide the
+    /// Rejects filter values that are not in `allowed`, since returning an empty list would hide the
     /// mistake. The error text matches Swarm's.
-    pub(crate) fn require_one_of(&self, filter: &str, words: &[&str]) -> Result<(), HttpError> {
+    pub(crate) fn require_one_of(&self, filter: &str, allowed: &[&str]) -> Result<(), HttpError> {
         let mut filters = self.filters()?.into_iter();
-        match filters.find(|(name, value)| name == filter && !words.contains(&value.as_str())) {
+        match filters.find(|(name, value)| name == filter && !allowed.contains(&value.as_str())) {
             Some((_, value)) => Err(HttpError::bad(format!("Invalid {filter} filter: '{value}'"))),
             None => Ok(()),
         }
     }
 
     /// Parses the filters for an endpoint whose results are filtered in this crate. Rejects filter
-    /// names that are not in `known`.
-    pub(crate) fn wanted(&self, known: &[&str]) -> Result<Pairs, HttpError> {
-        let wanted = Pairs::of(self.filters()?, known);
-        wanted.map_err(|name| HttpError::bad(format!("invalid filter '{name}'")))
+    /// names that are not in `allowed`.
+    pub(crate) fn wanted(&self, allowed: &[&str]) -> Result<Pairs, HttpError> {
+        let filters = Pairs::of(self.filters()?, allowed);
+        filters.map_err(|name| HttpError::bad(format!("invalid filter '{name}'")))
     }
 }
 
@@ -103,8 +103,8 @@ mod tests {
         let query = Query::parse("a=1%202&b=x+y&force&none=0").unwrap();
         assert_eq!((query.text("a"), query.text("b"), query.text("c")), ("1 2", "x y", ""));
         assert!(!query.flag("force") && query.flag("a") && !query.flag("none"));
-        for broken in ["a=%", "a=%2", "a=%zz", "a=%ff"] {
-            assert!(Query::parse(broken).is_err(), "{broken}");
+        for malformed in ["a=%", "a=%2", "a=%zz", "a=%ff"] {
+            assert!(Query::parse(malformed).is_err(), "{malformed}");
         }
     }
 

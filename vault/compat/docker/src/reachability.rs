@@ -23,28 +23,28 @@ pub(crate) fn warn(
             .flatten()
     };
     // The nodes on which each service is reachable, by network and service.
-    let mut found: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
+    let mut reachable: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
     for task in tasks.iter() {
         for network in networks_of(task) {
-            let nodes = found.entry(network).or_default().entry(task.service_name.clone());
+            let nodes = reachable.entry(network).or_default().entry(task.service_name.clone());
             nodes
                 .or_default()
                 .extend(Some(task.node_id.clone()).filter(|id| !engines.contains(id)));
         }
     }
     for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
-        let others = networks_of(task).filter_map(|network| found.get(network)).flatten();
+        let others = networks_of(task).filter_map(|network| reachable.get(network)).flatten();
         let mut others = others.filter(|(name, _)| **name != task.service_name);
         let Some((name, _)) = others.find(|(_, nodes)| !nodes.contains(&task.node_id)) else {
             continue;
         };
-        let why = if engines.contains(&task.node_id) {
+        let reason = if engines.contains(&task.node_id) {
             "a Docker Engine that joined as a worker does not support service networks"
         } else {
             "it has no task on this node, and networks do not span nodes"
         };
         task.error =
-            format!("cannot reach {name}: {why}. If they need to communicate, {ACROSS_NODES}");
+            format!("cannot reach {name}: {reason}. If they need to communicate, {ACROSS_NODES}");
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
         let services = [("web", "shop"), ("db", "shop"), ("blog", "other")];
         let services =
             services.map(|(id, network)| (id.to_owned(), vec![network.to_owned()])).into();
-        let places = [
+        let placements = [
             ("web", "a"),
             ("db", "a"),
             ("web", "b"),
@@ -65,7 +65,7 @@ mod tests {
             ("web", "engine"),
             ("db", "engine"),
         ];
-        let mut tasks = places.map(|(service, node)| v1::Task {
+        let mut tasks = placements.map(|(service, node)| v1::Task {
             service_id: service.to_owned(),
             service_name: service.to_owned(),
             node_id: node.to_owned(),

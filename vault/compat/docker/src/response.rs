@@ -43,14 +43,14 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(crate) fn reserved(backend: &Backend, response: Response<Body>) -> HttpResult {
     let Some(bytes) = response.body().size_hint().exact() else { return Ok(response) };
     let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-    let reserved =
+    let permit =
         Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many())?;
-    Ok(holding(response, reserved))
+    Ok(holding(response, permit))
 }
 
-fn holding(response: Response<Body>, reserved: OwnedSemaphorePermit) -> Response<Body> {
+fn holding(response: Response<Body>, permit: OwnedSemaphorePermit) -> Response<Body> {
     response
-        .map(|body| ChunkedBody { body, rest: Bytes::new(), _reserved: reserved }.boxed_unsync())
+        .map(|body| ChunkedBody { body, rest: Bytes::new(), _reserved: permit }.boxed_unsync())
 }
 
 /// The memory reserved for one list request, in KiB. It covers a page, its JSON, and data kept from
@@ -65,8 +65,8 @@ pub(crate) async fn list_within_quota(
     backend: &Backend,
     list: impl Future<Output = HttpResult>,
 ) -> HttpResult {
-    let (response, room) = with_list_quota(backend, list).await?;
-    Ok(holding(response, room))
+    let (response, permit) = with_list_quota(backend, list).await?;
+    Ok(holding(response, permit))
 }
 
 /// Runs `work` after reserving one list's worth of the caller's quota.
@@ -74,10 +74,10 @@ pub(crate) async fn with_list_quota<T>(
     backend: &Backend,
     work: impl Future<Output = Result<T, HttpError>>,
 ) -> Result<(T, OwnedSemaphorePermit), HttpError> {
-    let room =
+    let permit =
         timeout(LIST_QUOTA_TIMEOUT, Arc::clone(&backend.lists).acquire_many_owned(LIST_KIB)).await;
-    let room = room.ok().and_then(Result::ok).ok_or_else(too_many)?;
-    Ok((work.await?, room))
+    let permit = permit.ok().and_then(Result::ok).ok_or_else(too_many)?;
+    Ok((work.await?, permit))
 }
 
 /// A response body that is sent in chunks. The server only asks for the next chunk when the
@@ -126,10 +126,10 @@ impl hyper::body::Body for ChunkedBody {
 }
 
 /// Builds a response with the given status and content type.
-pub(crate) fn plain(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn plain(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -157,18 +157,18 @@ pub(crate) fn list(
     parts: impl Stream<Item = Result<Vec<u8>, HttpError>> + Send + 'static,
 ) -> HttpResult {
     let mut is_first = true;
-    let members = parts.map(move |part| {
-        let mut text = part.map_err(|refused| refused.message)?;
+    let elements = parts.map(move |part| {
+        let mut text = part.map_err(|error| error.message)?;
         if !text.is_empty() && !std::mem::take(&mut is_first) {
             text.insert(0, b',');
         }
         Ok(Frame::data(Bytes::from(text)))
     });
-    let mark = |text: &'static str| {
+    let literal = |text: &'static str| {
         tokio_stream::once(Ok(Frame::data(Bytes::from_static(text.as_bytes()))))
     };
-    let all = mark("[").chain(members).chain(mark("]\n"));
-    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(all).boxed_unsync()))
+    let frames = literal("[").chain(elements).chain(literal("]\n"));
+    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
 }
 
 /// Returns a response with an empty body.
@@ -179,8 +179,8 @@ pub(crate) fn done(status: StatusCode) -> HttpResult {
     Ok(response)
 }
 
-pub(crate) fn refused(refused: &HttpError) -> Response<Body> {
-    json_of(refused.status, &json!({ "message": refused.message }))
+pub(crate) fn refused(error: &HttpError) -> Response<Body> {
+    json_of(error.status, &json!({ "message": error.message }))
 }
 
 /// Adds the server headers that every response carries. A response from the engine keeps its own
@@ -189,7 +189,7 @@ pub(crate) fn add_server_headers(response: &mut Response<Body>, versions: Versio
     if let Ok(newest) = HeaderValue::from_str(&format!("1.{}", versions.newest)) {
         response.headers_mut().entry(API_VERSION).or_insert(newest);
     }
-    let of_server = [
+    let server_headers = [
         (HeaderName::from_static("docker-experimental"), HeaderValue::from_static("false")),
         (HeaderName::from_static("ostype"), HeaderValue::from_static("linux")),
         (
@@ -197,5 +197,5 @@ pub(crate) fn add_server_headers(response: &mut Response<Body>, versions: Versio
             HeaderValue::from_static(concat!("Coffer/", env!("CARGO_PKG_VERSION"), " (linux)")),
         ),
     ];
-    response.headers_mut().extend(of_server);
+    response.headers_mut().extend(server_headers);
 }

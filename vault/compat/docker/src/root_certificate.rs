@@ -16,9 +16,9 @@ pub(crate) async fn status(backend: &Backend) -> Result<v1::RootStatusResponse, 
 
 pub(crate) fn to_json(root: &v1::RootStatusResponse) -> Value {
     let issuer = coffer_pki::root::issuer(&root.certificate);
-    let encoded = |bytes: Vec<u8>| STANDARD.encode(bytes);
+    let encode = |bytes: Vec<u8>| STANDARD.encode(bytes);
     let (subject, key) =
-        issuer.map(|issuer| (encoded(issuer.subject), encoded(issuer.key))).unwrap_or_default();
+        issuer.map(|issuer| (encode(issuer.subject), encode(issuer.key))).unwrap_or_default();
     json!({
         "TrustRoot": root.certificate,
         "CertIssuerSubject": subject,

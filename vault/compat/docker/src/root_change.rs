@@ -25,27 +25,27 @@ impl RootChange {
     /// Determines the requested change. A client requests a rotation by changing `ForceRotate` or
     /// by supplying its own root CA.
     pub(crate) fn of(
-        given: JsonObject<'_>,
+        ca_config: JsonObject<'_>,
         settings: &v1::SwarmSettings,
         root: &v1::RootStatusResponse,
     ) -> Result<Option<Self>, HttpError> {
-        let certificate = given.text("SigningCACert")?;
-        let key = given.text("SigningCAKey")?;
-        let is_brought = !certificate.is_empty() || !key.is_empty();
-        let signer = if is_brought { &certificate } else { &root.certificate };
-        let external = external_cas(given, signer)?;
-        if !is_brought && settings.force_rotate.is_none() {
-            let is_other = external != root.external;
-            return Ok(is_other.then_some(Self::SignBy(v1::SignByRequest { external })));
+        let certificate = ca_config.text("SigningCACert")?;
+        let key = ca_config.text("SigningCAKey")?;
+        let is_supplied = !certificate.is_empty() || !key.is_empty();
+        let signer = if is_supplied { &certificate } else { &root.certificate };
+        let external = external_cas(ca_config, signer)?;
+        if !is_supplied && settings.force_rotate.is_none() {
+            let has_changed = external != root.external;
+            return Ok(has_changed.then_some(Self::SignBy(v1::SignByRequest { external })));
         }
         // Clients send back the external CAs of the old root CA. Drop them if the cluster will hold
         // the new root CA's key, because they do not apply to that CA.
-        let is_of_old_root = external == root.external && (!is_brought || !key.is_empty());
+        let is_for_old_root = external == root.external && (!is_supplied || !key.is_empty());
         Ok(Some(Self::Rotate(v1::RotateRootRequest {
             certificate,
             key: key.into_bytes(),
             lifetime_secs: settings.cert_expiry_secs,
-            external: if is_of_old_root { Vec::new() } else { external },
+            external: if is_for_old_root { Vec::new() } else { external },
             ..v1::RotateRootRequest::default()
         })))
     }
@@ -65,39 +65,39 @@ impl RootChange {
 /// from its new root CA, and they can trust at most two root CAs.
 async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), HttpError> {
     let mut roots = calls::roots(&backend.calls);
-    let running = coffer_core::cluster::root::RootRefusal::Running.to_string();
+    let in_progress_message = coffer_core::cluster::root::RootRefusal::Running.to_string();
     match rpc(roots.rotate(request.clone())).await {
-        Err(refused) if refused.message.ends_with(&running) => {}
-        begun => return begun.map(drop),
+        Err(error) if error.message.ends_with(&in_progress_message) => {}
+        result => return result.map(drop),
     }
     let mut changes = rpc(roots.watch(v1::RootStatusRequest {})).await?;
-    let ended = async {
+    let rotation_end = async {
         while let Ok(Some(v1::RootStatusResponse { rotation: Some(_), .. })) =
             changes.message().await
         {}
     };
     // If the rotation is still running, the manager's error explains what to do.
-    timeout(PREVIOUS_ROTATION_TIMEOUT, ended).await.ok();
+    timeout(PREVIOUS_ROTATION_TIMEOUT, rotation_end).await.ok();
     rpc(roots.rotate(request)).await.map(drop)
 }
 
 /// Returns the URLs of the external CAs, which must sign with the given root CA.
-fn external_cas(given: JsonObject<'_>, root: &str) -> Result<Vec<String>, HttpError> {
-    let refused = |field, instead| Err(refuse(Some("--external-ca"), field, instead));
-    let url = |one: JsonObject<'_>| {
-        if !["", "cfssl"].contains(&one.text("Protocol")?.as_str()) {
-            return refused("ExternalCAs.Protocol", "the only supported protocol is cfssl");
+fn external_cas(ca_config: JsonObject<'_>, root: &str) -> Result<Vec<String>, HttpError> {
+    let reject = |field, hint| Err(refuse(Some("--external-ca"), field, hint));
+    let parse_url = |ca: JsonObject<'_>| {
+        if !["", "cfssl"].contains(&ca.text("Protocol")?.as_str()) {
+            return reject("ExternalCAs.Protocol", "the only supported protocol is cfssl");
         }
-        if one.only(&["Protocol", "URL", "CACert"]).is_err() {
-            return refused("ExternalCAs.Options", "set only protocol, url and cacert");
+        if ca.only(&["Protocol", "URL", "CACert"]).is_err() {
+            return reject("ExternalCAs.Options", "set only protocol, url and cacert");
         }
-        if !["", root.trim()].contains(&one.text("CACert")?.trim()) {
-            let instead = "this is a different root CA; switch to it with 'docker swarm ca --rotate --ca-cert FILE'";
-            return refused("ExternalCAs.CACert", instead);
+        if !["", root.trim()].contains(&ca.text("CACert")?.trim()) {
+            let hint = "this is a different root CA; switch to it with 'docker swarm ca --rotate --ca-cert FILE'";
+            return reject("ExternalCAs.CACert", hint);
         }
-        Ok(one.text("URL")?)
+        Ok(ca.text("URL")?)
     };
-    given.objects("ExternalCAs")?.into_iter().map(url).collect()
+    ca_config.objects("ExternalCAs")?.into_iter().map(parse_url).collect()
 }
 
 #[cfg(test)]
@@ -110,22 +110,22 @@ mod tests {
     fn new_root_does_not_inherit_external_cas() {
         let external = vec!["https://ca/".to_owned()];
         let root = v1::RootStatusResponse { external, ..v1::RootStatusResponse::default() };
-        let shown = json!([{ "Protocol": "cfssl", "URL": "https://ca/" }]);
+        let external_cas = json!([{ "Protocol": "cfssl", "URL": "https://ca/" }]);
         for (certificate, key, force_rotate, expected) in [
             ("", "", None, None),
             ("", "", Some(1), Some(0)),
             ("root", "key", None, Some(0)),
             ("root", "", None, Some(1)),
         ] {
-            let given =
-                json!({ "ExternalCAs": shown, "SigningCACert": certificate, "SigningCAKey": key });
+            let body =
+                json!({ "ExternalCAs": external_cas, "SigningCACert": certificate, "SigningCAKey": key });
             let settings = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
-            let change = RootChange::of(JsonObject::of(&given).unwrap(), &settings, &root).unwrap();
-            let asked = change.map(|change| match change {
+            let change = RootChange::of(JsonObject::of(&body).unwrap(), &settings, &root).unwrap();
+            let external_count = change.map(|change| match change {
                 RootChange::Rotate(request) => request.external.len(),
                 RootChange::SignBy(_) => unreachable!("the external CAs are unchanged"),
             });
-            assert_eq!(asked, expected, "{given}");
+            assert_eq!(external_count, expected, "{body}");
         }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Bod
     }
     let response =
         dispatch(backend, request).await.and_then(|response| response::reserved(backend, response));
-    let mut response = response.unwrap_or_else(|refused| response::refused(&refused));
+    let mut response = response.unwrap_or_else(|error| response::refused(&error));
     let engine = backend.engine.as_ref();
     response::add_server_headers(
         &mut response,
@@ -60,30 +60,30 @@ fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), HttpEr
 }
 
 async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
-    let address = request.uri().clone();
-    let segments: Vec<&str> = address.path().trim_start_matches('/').split('/').collect();
+    let uri = request.uri().clone();
+    let segments: Vec<&str> = uri.path().trim_start_matches('/').split('/').collect();
     let (version, path) = versioned(&segments)?;
     let names: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
     let names = names.ok_or_else(|| HttpError::bad("invalid path"))?;
     let (path, names): (_, Vec<&str>) = (names.clone(), names.iter().map(String::as_str).collect());
     let method = request.method().clone();
-    let is_own = match names.as_slice() {
+    let is_served_here = match names.as_slice() {
         [first, ..] => !ENGINE_PATHS.contains(first),
         [] => true,
     };
-    if !is_own {
+    if !is_served_here {
         return match &backend.engine {
             Some(engine) => engine.forward(request).await,
             None => Err(HttpError::no_engine()),
         };
     }
-    let query = Query::parse(address.query().unwrap_or_default())?;
+    let query = Query::parse(uri.query().unwrap_or_default())?;
     let length = request.body().size_hint().upper().map(usize::try_from);
     let length = length.and_then(Result::ok).unwrap_or(usize::MAX).min(body::BYTES_MAX);
     let length = u32::try_from(length.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     // The reservation is held until the request has been handled.
-    let reserved = Arc::clone(&backend.quota).try_acquire_many_owned(length);
-    let reserved = reserved.map_err(|_| response::too_many())?;
+    let permit = Arc::clone(&backend.quota).try_acquire_many_owned(length);
+    let permit = permit.map_err(|_| response::too_many())?;
     if let ["networks", rest @ ..] = names.as_slice() {
         return response::list_within_quota(
             backend,
@@ -95,30 +95,30 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
         if names == ["events"] {
             return Box::pin(events::follow(backend, &query, request)).await;
         }
-        let looked = Box::pin(route_read(backend, &names, &query, version));
+        let handler = Box::pin(route_read(backend, &names, &query, version));
         return match names.as_slice() {
             ["services" | "tasks" | "secrets" | "configs" | "nodes"] | ["tasks", _] => {
-                response::list_within_quota(backend, looked).await
+                response::list_within_quota(backend, handler).await
             }
-            _ => looked.await,
+            _ => handler.await,
         };
     }
     let (head, body) = request.into_parts();
     let body =
         if method == "POST" { body::json(&head, &body::all(body).await?)? } else { Value::Null };
     let registry_auth = credentials::from_headers(&head.headers)?;
-    let owned = backend.clone();
-    let (sender, handle) = oneshot::channel();
+    let task_backend = backend.clone();
+    let (sender, receiver) = oneshot::channel();
     (backend.protect)(Box::pin(async move {
-        let _reserved = reserved;
+        let _permit = permit;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let changed =
-            route_write(&owned, (method.as_str(), &names), &query, &body, registry_auth, version);
+        let handler =
+            route_write(&task_backend, (method.as_str(), &names), &query, &body, registry_auth, version);
         // The client may have disconnected.
-        sender.send(changed.await).ok();
+        sender.send(handler.await).ok();
     }))
     .await;
-    handle.await.expect("a completed change always sends its response")
+    receiver.await.expect("a completed change always sends its response")
 }
 
 fn not_found() -> HttpError {
@@ -151,13 +151,13 @@ async fn route_read(backend: &Backend, path: &[&str], query: &Query, version: u3
 
 async fn route_write(
     backend: &Backend,
-    asked: (&str, &[&str]),
+    route: (&str, &[&str]),
     query: &Query,
     body: &Value,
     registry_auth: Option<Vec<u8>>,
     version: u32,
 ) -> HttpResult {
-    match asked {
+    match route {
         ("POST", ["swarm", "init"]) => swarm::init(backend, body).await,
         ("POST", ["swarm", "join"]) => swarm::join(backend, body).await,
         ("POST", ["swarm", "leave"]) => swarm::leave(backend, query).await,
@@ -191,16 +191,16 @@ mod tests {
 
     #[test]
     fn path_version_defaults_to_the_newest() {
-        let of = |path: &str| {
+        let split_version = |path: &str| {
             let segments: Vec<&str> = path.split('/').collect();
             versioned(&segments).map(|(version, rest)| (version, rest.join("/")))
         };
-        assert_eq!(of("v1.24/secrets"), Ok((24, "secrets".to_owned())));
-        assert_eq!(of("secrets/v1.24"), Ok((51, "secrets/v1.24".to_owned())));
+        assert_eq!(split_version("v1.24/secrets"), Ok((24, "secrets".to_owned())));
+        assert_eq!(split_version("secrets/v1.24"), Ok((51, "secrets/v1.24".to_owned())));
         assert_eq!(
-            of("v1.99/secrets").unwrap_err().message,
+            split_version("v1.99/secrets").unwrap_err().message,
             "client version 1.99 is too new. Maximum supported API version is 1.51"
         );
-        assert!(of("v1.10/x").unwrap_err().message.starts_with("client version 1.10 is too old."));
+        assert!(split_version("v1.10/x").unwrap_err().message.starts_with("client version 1.10 is too old."));
     }
 }

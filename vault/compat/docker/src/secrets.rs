@@ -78,11 +78,11 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
     let filters: Vec<_> = filters.map(|(key, value)| v1::Filter { key, value }).collect();
     // Docker validates filters before calling a manager, so that error has no gRPC prefix.
     let first = page(backend, class, &filters, String::new()).await;
-    let (first, next) = first.map_err(|refused| {
-        if refused.message.contains("invalid filter") {
-            refused.without_rpc_prefix()
+    let (first, next) = first.map_err(|error| {
+        if error.message.contains("invalid filter") {
+            error.without_rpc_prefix()
         } else {
-            refused
+            error
         }
     })?;
     let backend = backend.clone();
@@ -99,8 +99,8 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
 
 async fn find(backend: &Backend, class: Class, reference: &str) -> Result<v1::Value, HttpError> {
     let request = v1::InspectSecretRequest { reference: reference.to_owned() };
-    let found = ask!(backend, class, inspect, request).map_err(HttpError::without_rpc_prefix)?;
-    Ok(found.value.unwrap_or_default())
+    let response = ask!(backend, class, inspect, request).map_err(HttpError::without_rpc_prefix)?;
+    Ok(response.value.unwrap_or_default())
 }
 
 pub(crate) async fn inspect(backend: &Backend, class: Class, reference: &str) -> HttpResult {
@@ -118,29 +118,29 @@ fn write(text: &mut Vec<u8>, class: Class, value: &v1::Value) {
 /// Parses the spec and value of a new object.
 fn spec(
     class: Class,
-    given: JsonObject<'_>,
+    fields: JsonObject<'_>,
     version: u32,
 ) -> Result<(v1::SecretSpec, Vec<u8>), HttpError> {
-    given.only(&["Name", "Labels", "Data", "Driver", "Templating"])?;
-    let templating = given.object("Templating")?;
-    if given.has("Templating") && version < TEMPLATES_SINCE {
+    fields.only(&["Name", "Labels", "Data", "Driver", "Templating"])?;
+    let templating = fields.object("Templating")?;
+    if fields.has("Templating") && version < TEMPLATES_SINCE {
         return Err(HttpError::bad(format!(
             "{} templating is not supported on the specified API version: 1.{version}",
             class.name()
         )));
     }
-    let driver = given.object("Driver")?;
+    let driver = fields.object("Driver")?;
     for options in [templating, driver] {
         options.only(&["Name"])?;
     }
     let spec = v1::SecretSpec {
-        name: given.text("Name")?,
-        labels: given.labels("Labels")?,
+        name: fields.text("Name")?,
+        labels: fields.labels("Labels")?,
         template_driver: templating.text("Name")?,
         driver: driver.text("Name")?,
         driver_refresh: 0,
     };
-    let data = STANDARD.decode(given.text("Data")?);
+    let data = STANDARD.decode(fields.text("Data")?);
     // Discard the decoder's error, which would quote a byte of the value.
     Ok((spec, data.map_err(|_| HttpError::bad("invalid JSON: Data must be base64"))?))
 }
@@ -163,8 +163,8 @@ pub(crate) async fn create(
         expiry: None,
     }];
     let request = v1::CreateSecretsRequest { values, request_id: Vec::new() };
-    let made = ask!(backend, class, create, request)?;
-    created(&json!({ "ID": made.ids.first() }))
+    let response = ask!(backend, class, create, request)?;
+    created(&json!({ "ID": response.ids.first() }))
 }
 
 /// Updates an object's labels. The manager verifies that nothing else has changed.
@@ -177,10 +177,10 @@ pub(crate) async fn update(
 ) -> HttpResult {
     let expected = query.version(class.name())?;
     let (spec, same_value) = spec(class, JsonObject::of(body)?, u32::MAX)?;
-    let found = find(backend, class, reference).await?;
-    require_same_drivers(&spec, &found.spec.unwrap_or_default())?;
+    let existing = find(backend, class, reference).await?;
+    require_same_drivers(&spec, &existing.spec.unwrap_or_default())?;
     let request = v1::UpdateSecretRequest {
-        reference: found.id,
+        reference: existing.id,
         expected,
         labels: Some(v1::Labels { labels: spec.labels }),
         version_limit: 0,
@@ -192,12 +192,12 @@ pub(crate) async fn update(
 }
 
 /// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
-fn require_same_drivers(given: &v1::SecretSpec, known: &v1::SecretSpec) -> Result<(), HttpError> {
-    for (name, given, known) in [
-        ("Driver", &given.driver, &known.driver),
-        ("Templating", &given.template_driver, &known.template_driver),
+fn require_same_drivers(requested: &v1::SecretSpec, existing: &v1::SecretSpec) -> Result<(), HttpError> {
+    for (name, requested, existing) in [
+        ("Driver", &requested.driver, &existing.driver),
+        ("Templating", &requested.template_driver, &existing.template_driver),
     ] {
-        if !given.is_empty() && given != known {
+        if !requested.is_empty() && requested != existing {
             return Err(HttpError::bad(format!(
                 "only updates to Labels are allowed, not to {name}"
             )));
@@ -249,16 +249,16 @@ mod tests {
     #[test]
     fn invalid_base64_is_not_quoted_in_the_error() {
         let body = json!({ "Name": "x", "Data": "hunter2!" });
-        let refused = spec(Class::Secret, JsonObject::of(&body).unwrap(), 51).unwrap_err();
-        assert!(!refused.message.contains("hunter2"), "{}", refused.message);
+        let error = spec(Class::Secret, JsonObject::of(&body).unwrap(), 51).unwrap_err();
+        assert!(!error.message.contains("hunter2"), "{}", error.message);
     }
 
     #[test]
     fn old_api_versions_reject_templates() {
         let body = json!({ "Name": "x", "Templating": { "Name": "golang" } });
-        let refused = spec(Class::Secret, JsonObject::of(&body).unwrap(), 36).unwrap_err();
+        let error = spec(Class::Secret, JsonObject::of(&body).unwrap(), 36).unwrap_err();
         assert_eq!(
-            refused.message,
+            error.message,
             "secret templating is not supported on the specified API version: 1.36"
         );
     }

@@ -55,25 +55,25 @@ fn known(service: v1::Service) -> Result<Service, HttpError> {
 
 pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, HttpError> {
     let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-    let found = rpc(calls::services(&backend.calls).inspect_service(request)).await;
-    known(found.map_err(HttpError::without_rpc_prefix)?.service.unwrap_or_default())
+    let response = rpc(calls::services(&backend.calls).inspect_service(request)).await;
+    known(response.map_err(HttpError::without_rpc_prefix)?.service.unwrap_or_default())
 }
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
-    let wanted = query.wanted(FILTERS)?;
+    let filters = query.wanted(FILTERS)?;
     query.require_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
-    let is_wanted = move |service: &Service| {
+    let is_match = move |service: &Service| {
         let spec = &service.spec;
-        wanted.admits("id", |id| service.id.starts_with(id))
-            && wanted.admits("name", |name| spec.name.as_str().starts_with(name))
-            && wanted.admits("mode", |wanted| wanted == spec.mode.word())
-            && wanted.admits("runtime", |runtime| runtime == "container")
-            && wanted.admits_labels("label", spec.labels.as_map())
+        filters.admits("id", |id| service.id.starts_with(id))
+            && filters.admits("name", |name| spec.name.as_str().starts_with(name))
+            && filters.admits("mode", |mode| mode == spec.mode.word())
+            && filters.admits("runtime", |runtime| runtime == "container")
+            && filters.admits_labels("label", spec.labels.as_map())
     };
     let with_tasks = query.flag("status");
-    let services = all(backend).await?.try_filter(move |service| ready(is_wanted(service)));
+    let services = all(backend).await?.try_filter(move |service| ready(is_match(service)));
     response::list(
-        services.map_ok(move |one| docker::service(&one, with_tasks).to_string().into_bytes()),
+        services.map_ok(move |service| docker::service(&service, with_tasks).to_string().into_bytes()),
     )
 }
 
@@ -91,37 +91,37 @@ pub(crate) async fn create(
     body: &Value,
     registry_auth: Option<Vec<u8>>,
 ) -> HttpResult {
-    let mut named = body.clone();
+    let mut named_body = body.clone();
     let has_name = !JsonObject::of(body)?.text("Name")?.is_empty();
     if !has_name {
         if registry_auth.is_some() {
-            let why = "a service with registry credentials needs a name";
-            return Err(HttpError::bad(why));
+            let message = "a service with registry credentials needs a name";
+            return Err(HttpError::bad(message));
         }
-        named["Name"] = random_service_name((backend.random)()).into();
+        named_body["Name"] = random_service_name((backend.random)()).into();
     }
-    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(&named)?, None)?;
+    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(&named_body)?, None)?;
     let name = spec.name.clone();
     let mut registry = None;
     if let Some(registry_auth) = registry_auth {
         // If the service already exists, this request will fail, so it must not replace that
         // service's credentials.
-        let known = find(backend, name.as_str()).await.ok();
-        let is_there =
-            |known: Service| known.spec.name.as_str().eq_ignore_ascii_case(name.as_str());
-        if !known.is_some_and(is_there) {
+        let existing = find(backend, name.as_str()).await.ok();
+        let has_same_name =
+            |existing: Service| existing.spec.name.as_str().eq_ignore_ascii_case(name.as_str());
+        if !existing.is_some_and(has_same_name) {
             registry = Some(credentials::store(backend, name.as_str(), registry_auth).await?);
             Arc::make_mut(&mut spec.task).set_registry(registry.clone());
         }
     }
     let spec = Some(message::spec_to(&spec));
     let request = v1::CreateServiceRequest { spec, request_id: Vec::new() };
-    let made = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
-    if let (Err(_), Some(registry)) = (&made, registry) {
+    let response = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
+    if let (Err(_), Some(registry)) = (&response, registry) {
         credentials::remove_unused(backend, name.as_str(), &registry).await;
     }
-    let made = made?;
-    created(&json!({ "ID": made.id, "Warnings": warnings_json(warnings) }))
+    let response = response?;
+    created(&json!({ "ID": response.id, "Warnings": warnings_json(warnings) }))
 }
 
 pub(crate) async fn update(
@@ -132,40 +132,40 @@ pub(crate) async fn update(
     registry_auth: Option<Vec<u8>>,
 ) -> HttpResult {
     let expected = query.version("service")?;
-    let rolls_back = match query.text("rollback") {
+    let is_rollback = match query.text("rollback") {
         "" | "none" => false,
         "previous" => true,
         other => return Err(HttpError::bad(format!("unrecognized rollback option {other}"))),
     };
-    if !rolls_back && !["", "spec"].contains(&query.text("registryAuthFrom")) {
+    if !is_rollback && !["", "spec"].contains(&query.text("registryAuthFrom")) {
         return Err(HttpError::unsupported("a registryAuthFrom other than spec"));
     }
-    let Service { id: reference, version_index, spec: before, .. } =
+    let Service { id: reference, version_index, spec: old_spec, .. } =
         find(backend, reference).await?;
-    if rolls_back {
+    if is_rollback {
         let request = v1::RollbackServiceRequest { reference, expected };
         rpc(calls::services(&backend.calls).rollback(request)).await?;
         return ok(&json!({ "Warnings": null }));
     }
-    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(body)?, Some(&before))?;
+    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(body)?, Some(&old_spec))?;
     let name = spec.name.clone();
-    let mut new = None;
+    let mut new_registry = None;
     // An update that is going to be rejected must not change the credentials.
     if let Some(registry_auth) = registry_auth
-        && name == before.name
+        && name == old_spec.name
         && expected == version_index
     {
         let registry = credentials::store(backend, name.as_str(), registry_auth).await?;
-        new = Some(registry.clone()).filter(|_| before.task.registry().is_none());
+        new_registry = Some(registry.clone()).filter(|_| old_spec.task.registry().is_none());
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }
     let spec = Some(message::spec_to(&spec));
     let request = v1::UpdateServiceRequest { reference, spec, expected };
-    let updated = Box::pin(rpc(calls::services(&backend.calls).update_service(request))).await;
-    if let (Err(_), Some(registry)) = (&updated, new) {
+    let result = Box::pin(rpc(calls::services(&backend.calls).update_service(request))).await;
+    if let (Err(_), Some(registry)) = (&result, new_registry) {
         credentials::remove_unused(backend, name.as_str(), &registry).await;
     }
-    updated?;
+    result?;
     ok(&json!({ "Warnings": warnings_json(warnings) }))
 }
 

@@ -37,11 +37,11 @@ async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {
 }
 
 pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
-    let given = JsonObject::of(body)?;
-    if !given.flag("ForceNewCluster")? {
+    let fields = JsonObject::of(body)?;
+    if !fields.flag("ForceNewCluster")? {
         require_no_swarm(backend).await?;
     }
-    given.only(&[
+    fields.only(&[
         "ListenAddr",
         "AdvertiseAddr",
         "ForceNewCluster",
@@ -53,77 +53,77 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         "DataPathAddr",
         "DataPathPort",
     ])?;
-    swarm_settings::refuse_overlay(given)?;
-    if nodes::availability_from(&given.text("Availability")?)? != v1::Availability::Active {
-        let instead =
+    swarm_settings::refuse_overlay(fields)?;
+    if nodes::availability_from(&fields.text("Availability")?)? != v1::Availability::Active {
+        let hint =
             "the first node always starts as active; change it afterward with 'docker node update'";
-        return Err(refuse(Some("--availability"), "Availability", instead));
+        return Err(refuse(Some("--availability"), "Availability", hint));
     }
-    let spec = given.object("Spec")?;
+    let spec = fields.object("Spec")?;
     let settings = swarm_settings::parse(spec)?;
     if spec.object("CAConfig")?.only(&["NodeCertExpiry", "ForceRotate"]).is_err() {
-        let instead = "a new swarm generates its own root CA; replace it afterward with 'docker swarm ca --rotate'";
-        return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", instead));
+        let hint = "a new swarm generates its own root CA; replace it afterward with 'docker swarm ca --rotate'";
+        return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", hint));
     }
     let encryption = spec.object("EncryptionConfig")?;
     let request = v1::InitRequest {
-        advertise_addr: given.text("AdvertiseAddr")?,
-        force_new_cluster: given.flag("ForceNewCluster")?,
-        autolock: given.flag("AutoLockManagers")? || encryption.flag("AutoLockManagers")?,
-        listen_addr: given.text("ListenAddr")?,
+        advertise_addr: fields.text("AdvertiseAddr")?,
+        force_new_cluster: fields.flag("ForceNewCluster")?,
+        autolock: fields.flag("AutoLockManagers")? || encryption.flag("AutoLockManagers")?,
+        listen_addr: fields.text("ListenAddr")?,
         dry_run: false,
         volumes: false,
         settings: Some(swarm_settings::changed(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
-    let founded = long_rpc(async move { swarm.init(request).await }).await?;
-    ok(&founded.node_id.into())
+    let response = long_rpc(async move { swarm.init(request).await }).await?;
+    ok(&response.node_id.into())
 }
 
 pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
     require_no_swarm(backend).await?;
-    let given = JsonObject::of(body)?;
-    swarm_settings::refuse_overlay(given)?;
-    given.only(&["ListenAddr", "AdvertiseAddr", "RemoteAddrs", "JoinToken", "Availability"])?;
-    let remotes = given.texts("RemoteAddrs")?;
-    let mut last = HttpError::bad("at least 1 RemoteAddr is required to join");
+    let fields = JsonObject::of(body)?;
+    swarm_settings::refuse_overlay(fields)?;
+    fields.only(&["ListenAddr", "AdvertiseAddr", "RemoteAddrs", "JoinToken", "Availability"])?;
+    let remotes = fields.texts("RemoteAddrs")?;
+    let mut last_error = HttpError::bad("at least 1 RemoteAddr is required to join");
     for remote in remotes {
         let has_port = remote.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let request = v1::JoinRequest {
             remote: if has_port { remote } else { format!("{remote}:{PORT}") },
-            token: given.text("JoinToken")?,
-            advertise_addr: given.text("AdvertiseAddr")?,
-            availability: nodes::availability_from(&given.text("Availability")?)?.into(),
-            listen_addr: given.text("ListenAddr")?,
+            token: fields.text("JoinToken")?,
+            advertise_addr: fields.text("AdvertiseAddr")?,
+            availability: nodes::availability_from(&fields.text("Availability")?)?.into(),
+            listen_addr: fields.text("ListenAddr")?,
             volumes: false,
         };
         let mut swarm = calls::swarm(&backend.calls);
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
-            Ok(Ok(joined)) if joined.get_ref().done => return done(StatusCode::OK),
+            Ok(Ok(response)) if response.get_ref().done => return done(StatusCode::OK),
             Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
             // Trying the next address would undo the operator's leave.
-            Ok(Err(canceled)) if canceled.code() == Code::Aborted => return Err(canceled.into()),
-            Ok(Err(refused)) => last = join_error(refused.into()),
+            Ok(Err(status)) if status.code() == Code::Aborted => return Err(status.into()),
+            Ok(Err(error)) => last_error = join_error(error.into()),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Strips the gRPC prefix from join errors that this node detected locally, as Docker does.
-fn join_error(refused: HttpError) -> HttpError {
-    let is_managers = refused.message.ends_with("necessary to join this cluster");
-    if refused.status == StatusCode::BAD_REQUEST && !is_managers {
-        HttpError { status: StatusCode::INTERNAL_SERVER_ERROR, ..refused.without_rpc_prefix() }
+fn join_error(error: HttpError) -> HttpError {
+    let is_from_manager = error.message.ends_with("necessary to join this cluster");
+    if error.status == StatusCode::BAD_REQUEST && !is_from_manager {
+        HttpError { status: StatusCode::INTERNAL_SERVER_ERROR, ..error.without_rpc_prefix() }
     } else {
-        refused
+        error
     }
 }
 
 pub(crate) async fn leave(backend: &Backend, query: &Query) -> HttpResult {
     let request = v1::LeaveRequest { force: query.flag("force") };
     let mut swarm = calls::swarm(&backend.calls);
-    let left = long_rpc(async move { swarm.leave(request).await }).await;
-    left.map_err(|refused| unavailable(&refused.without_rpc_prefix().message))?;
+    let result = long_rpc(async move { swarm.leave(request).await }).await;
+    result.map_err(|error| unavailable(&error.without_rpc_prefix().message))?;
     done(StatusCode::OK)
 }
 
@@ -139,9 +139,9 @@ impl PendingKey {
             return;
         }
         let request = v1::ActivateUnlockKeyRequest { version: self.0 };
-        if let Err(refused) = rpc(calls::swarm(&backend.calls).activate_unlock_key(request)).await {
+        if let Err(error) = rpc(calls::swarm(&backend.calls).activate_unlock_key(request)).await {
             tracing::warn!(
-                error = refused.message,
+                error = error.message,
                 "cannot activate the unlock key that a Docker client fetched; \
                  run 'coffer cluster unlock-key'"
             );
@@ -164,12 +164,12 @@ pub(crate) async fn unlock_key(backend: &Backend) -> HttpResult {
 pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
     let request = v1::UnlockRequest { unlock_key: JsonObject::of(body)?.text("UnlockKey")? };
     let mut swarm = calls::swarm(&backend.calls);
-    let unlocked = long_rpc(async move { swarm.unlock(request).await }).await.map(drop);
-    unlocked.map_err(HttpError::without_rpc_prefix).map_err(|refused| {
-        match refused.message.as_str() {
-            "swarm is not locked" => HttpError { status: StatusCode::CONFLICT, ..refused },
-            "This node is not part of a swarm" => unavailable(&refused.message),
-            _ => refused,
+    let result = long_rpc(async move { swarm.unlock(request).await }).await.map(drop);
+    result.map_err(HttpError::without_rpc_prefix).map_err(|error| {
+        match error.message.as_str() {
+            "swarm is not locked" => HttpError { status: StatusCode::CONFLICT, ..error },
+            "This node is not part of a swarm" => unavailable(&error.message),
+            _ => error,
         }
     })?;
     done(StatusCode::OK)
@@ -191,16 +191,16 @@ pub(crate) async fn cluster(backend: &Backend) -> Result<Value, HttpError> {
     let root = root_certificate::status(backend).await?;
     let mut spec = swarm_settings::to_json(&swarm.settings.unwrap_or_default());
     spec["EncryptionConfig"] = json!({ "AutoLockManagers": has_autolock(backend).await });
-    let external = |url: &String| json!({ "Protocol": "cfssl", "URL": url });
+    let to_json = |url: &String| json!({ "Protocol": "cfssl", "URL": url });
     if !root.external.is_empty() {
-        spec["CAConfig"]["ExternalCAs"] = root.external.iter().map(external).collect();
+        spec["CAConfig"]["ExternalCAs"] = root.external.iter().map(to_json).collect();
     }
-    let created = time::rfc3339(swarm.created_at);
+    let created_at = time::rfc3339(swarm.created_at);
     Ok(json!({
         "ID": swarm.cluster_id,
         "Version": { "Index": swarm.version_index },
-        "CreatedAt": created,
-        "UpdatedAt": created,
+        "CreatedAt": created_at,
+        "UpdatedAt": created_at,
         "Spec": spec,
         "TLSInfo": root_certificate::to_json(&root),
         "RootRotationInProgress": root.rotation.is_some(),
@@ -215,11 +215,11 @@ pub(crate) async fn inspect(backend: &Backend) -> HttpResult {
     // If access is denied, return the reason in place of the token, so that clients print it.
     let tokens = match rpc(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
     {
-        Err(refused) if refused.status == StatusCode::FORBIDDEN => {
-            let why = refused.without_rpc_prefix().message;
+        Err(error) if error.status == StatusCode::FORBIDDEN => {
+            let reason = error.without_rpc_prefix().message;
             v1::JoinTokensResponse {
-                worker: why.clone(),
-                manager_withheld: why,
+                worker: reason.clone(),
+                manager_withheld: reason,
                 ..Default::default()
             }
         }
@@ -237,17 +237,17 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     if swarm.version_index != expected {
         return Err(HttpError::out_of_sequence());
     }
-    let given = JsonObject::of(body)?;
-    let wanted = swarm_settings::parse(given)?;
-    let mut settings = swarm_settings::changed(wanted, &swarm.settings.unwrap_or_default());
-    let now = root_certificate::status(backend).await?;
-    let root = RootChange::of(given.object("CAConfig")?, &settings, &now)?;
+    let fields = JsonObject::of(body)?;
+    let requested = swarm_settings::parse(fields)?;
+    let mut settings = swarm_settings::changed(requested, &swarm.settings.unwrap_or_default());
+    let root_status = root_certificate::status(backend).await?;
+    let root = RootChange::of(fields.object("CAConfig")?, &settings, &root_status)?;
     let force_rotate = settings.force_rotate.take();
     if matches!(root, Some(RootChange::Rotate(_))) {
         // The rotation request already carries the new certificate lifetime.
         settings.cert_expiry_secs = None;
     }
-    let mut changes = changes(given, has_autolock(backend).await, query)?;
+    let mut changes = changes(fields, has_autolock(backend).await, query)?;
     changes
         .extend((settings != v1::SwarmSettings::default()).then(|| Change::Set(settings.into())));
     // Dry-run every change except the first, so that a rejection cannot leave the update half
@@ -263,8 +263,8 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         // Store the new `ForceRotate` counter. The rotation has already begun, so a failure here
         // must not fail the call. Losing the value is harmless, because a client requests the next
         // rotation by incrementing whatever value is stored.
-        let counted = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
-        Change::Set(counted.into()).apply(backend, false).await.ok();
+        let counter_update = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
+        Change::Set(counter_update.into()).apply(backend, false).await.ok();
     }
     for change in &changes {
         change.apply(backend, false).await?;
@@ -309,26 +309,26 @@ impl Change {
 }
 
 fn changes(
-    given: JsonObject<'_>,
+    fields: JsonObject<'_>,
     has_autolock: bool,
     query: &Query,
 ) -> Result<Vec<Change>, HttpError> {
     const LOCKS: &str = "AutoLockManagers";
-    let wanted = given.object("EncryptionConfig")?;
+    let encryption = fields.object("EncryptionConfig")?;
     // Some clients send only the fields that change, so turn autolock off only when explicitly
     // asked to.
-    let locks = if wanted.has(LOCKS) { wanted.flag(LOCKS)? } else { has_autolock };
+    let autolock = if encryption.has(LOCKS) { encryption.flag(LOCKS)? } else { has_autolock };
     let rotates_key = query.flag("rotateManagerUnlockKey");
-    if rotates_key && !locks {
+    if rotates_key && !autolock {
         return Err(HttpError::bad("cannot rotate because autolock is not turned on"));
     }
-    let all = [
-        (locks != has_autolock, Change::Autolock(locks)),
+    let candidates = [
+        (autolock != has_autolock, Change::Autolock(autolock)),
         (query.flag("rotateWorkerToken"), Change::Token(v1::NodeRole::Worker)),
         (query.flag("rotateManagerToken"), Change::Token(v1::NodeRole::Manager)),
         (rotates_key, Change::UnlockKey),
     ];
-    Ok(all.into_iter().filter_map(|(is_asked, change)| is_asked.then_some(change)).collect())
+    Ok(candidates.into_iter().filter_map(|(is_requested, change)| is_requested.then_some(change)).collect())
 }
 
 #[cfg(test)]
@@ -342,7 +342,7 @@ mod tests {
         let off = json!({ "AutoLockManagers": false });
         let key = "rotateManagerUnlockKey=true";
         let tokens = "rotateWorkerToken=true&rotateManagerToken=1";
-        for (given, shown, query, expected) in [
+        for (requested, current, query, expected) in [
             (&off, &on, "", Some(vec![Change::Autolock(false)])),
             (&on, &on, key, Some(vec![Change::UnlockKey])),
             (&on, &off, key, Some(vec![Change::Autolock(true), Change::UnlockKey])),
@@ -361,10 +361,10 @@ mod tests {
                 ]),
             ),
         ] {
-            let given = spec(given.clone());
+            let requested = spec(requested.clone());
             let query = Query::parse(query).unwrap();
-            let found = changes(JsonObject::of(&given).unwrap(), *shown == on, &query);
-            assert_eq!(found.ok(), expected, "{given} {shown}");
+            let actual = changes(JsonObject::of(&requested).unwrap(), *current == on, &query);
+            assert_eq!(actual.ok(), expected, "{requested} {current}");
         }
     }
 }

@@ -28,10 +28,10 @@ const FIXED: &[(&str, &str, u64, Option<&str>)] = &[
 ];
 
 /// Builds an error for an unsupported setting, naming both the CLI flag and the API field.
-pub(crate) fn refuse(flag: Option<&str>, field: &str, instead: &str) -> HttpError {
+pub(crate) fn refuse(flag: Option<&str>, field: &str, hint: &str) -> HttpError {
     let name = flag.map_or_else(|| field.to_owned(), |flag| format!("{flag} ({field})"));
-    let refused = HttpError::unsupported(&name);
-    HttpError { message: format!("{}: {instead}", refused.message), ..refused }
+    let error = HttpError::unsupported(&name);
+    HttpError { message: format!("{}: {hint}", error.message), ..error }
 }
 
 /// Returns the spec as JSON, without autolock and external CAs.
@@ -48,8 +48,8 @@ pub(crate) fn to_json(settings: &v1::SwarmSettings) -> Value {
         },
         "TaskDefaults": {},
     });
-    for (part, field, default, _) in FIXED {
-        spec[part][field] = (*default).into();
+    for (section, field, default, _) in FIXED {
+        spec[section][field] = (*default).into();
     }
     spec
 }
@@ -59,8 +59,8 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
     refuse_fixed(spec)?;
     let orchestration = spec.object("Orchestration")?;
     let authority = spec.object("CAConfig")?;
-    let history = "TaskHistoryRetentionLimit";
-    orchestration.only(&[history])?;
+    let history_field = "TaskHistoryRetentionLimit";
+    orchestration.only(&[history_field])?;
     authority.only(&[
         "NodeCertExpiry",
         "ForceRotate",
@@ -73,8 +73,8 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
     let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
     Ok(v1::SwarmSettings {
         task_history_limit: orchestration
-            .has(history)
-            .then(|| orchestration.signed(history))
+            .has(history_field)
+            .then(|| orchestration.signed(history_field))
             .transpose()?,
         cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
         labels: labels.map(|labels| v1::Labels { labels }),
@@ -86,15 +86,15 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
 
 /// Returns only the settings that differ from the current ones, since clients send back the entire
 /// spec.
-pub(crate) fn changed(wanted: v1::SwarmSettings, now: &v1::SwarmSettings) -> v1::SwarmSettings {
-    fn other<T: PartialEq>(wanted: Option<T>, now: Option<&T>) -> Option<T> {
-        wanted.filter(|wanted| Some(wanted) != now)
+pub(crate) fn changed(requested: v1::SwarmSettings, current: &v1::SwarmSettings) -> v1::SwarmSettings {
+    fn other<T: PartialEq>(requested: Option<T>, current: Option<&T>) -> Option<T> {
+        requested.filter(|requested| Some(requested) != current)
     }
     v1::SwarmSettings {
-        task_history_limit: other(wanted.task_history_limit, now.task_history_limit.as_ref()),
-        cert_expiry_secs: other(wanted.cert_expiry_secs, now.cert_expiry_secs.as_ref()),
-        labels: other(wanted.labels, now.labels.as_ref()),
-        force_rotate: other(wanted.force_rotate, now.force_rotate.as_ref()),
+        task_history_limit: other(requested.task_history_limit, current.task_history_limit.as_ref()),
+        cert_expiry_secs: other(requested.cert_expiry_secs, current.cert_expiry_secs.as_ref()),
+        labels: other(requested.labels, current.labels.as_ref()),
+        force_rotate: other(requested.force_rotate, current.force_rotate.as_ref()),
         keep_deleted_secs: None,
         api: None,
     }
@@ -126,9 +126,9 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     if !["", "default"].contains(&spec.text("Name")?.as_str()) {
         return Err(HttpError::bad("swarm spec must be named \"default\""));
     }
-    for &(part, field, default, flag) in FIXED {
-        if !is_default(spec.object(part)?, field, default) {
-            return Err(refuse(flag, &format!("{part}.{field}"), SET_AUTOMATICALLY));
+    for &(section, field, default, flag) in FIXED {
+        if !is_default(spec.object(section)?, field, default) {
+            return Err(refuse(flag, &format!("{section}.{field}"), SET_AUTOMATICALLY));
         }
     }
     let fixed: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();
@@ -140,24 +140,24 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
 }
 
 /// Rejects overlay network options in `init` and `join` requests.
-pub(crate) fn refuse_overlay(given: JsonObject<'_>) -> Result<(), HttpError> {
-    let is_usual_pool = given.texts("DefaultAddrPool")?.iter().all(|pool| pool == ADDRESS_POOL);
-    let has_usual_size = is_default(given, "SubnetSize", SUBNET_SIZE);
-    let all = [
-        (is_usual_pool, "--default-addr-pool", "DefaultAddrPool"),
-        (has_usual_size, "--default-addr-pool-mask-length", "SubnetSize"),
-        (given.text("DataPathAddr")?.is_empty(), "--data-path-addr", "DataPathAddr"),
-        (is_default(given, "DataPathPort", DATA_PATH_PORT), "--data-path-port", "DataPathPort"),
+pub(crate) fn refuse_overlay(fields: JsonObject<'_>) -> Result<(), HttpError> {
+    let has_default_pool = fields.texts("DefaultAddrPool")?.iter().all(|pool| pool == ADDRESS_POOL);
+    let has_default_size = is_default(fields, "SubnetSize", SUBNET_SIZE);
+    let options = [
+        (has_default_pool, "--default-addr-pool", "DefaultAddrPool"),
+        (has_default_size, "--default-addr-pool-mask-length", "SubnetSize"),
+        (fields.text("DataPathAddr")?.is_empty(), "--data-path-addr", "DataPathAddr"),
+        (is_default(fields, "DataPathPort", DATA_PATH_PORT), "--data-path-port", "DataPathPort"),
     ];
-    match all.into_iter().find(|(is_usual, ..)| !is_usual) {
+    match options.into_iter().find(|(is_unchanged, ..)| !is_unchanged) {
         Some((_, flag, field)) => Err(refuse(Some(flag), field, NO_OVERLAY)),
         None => Ok(()),
     }
 }
 
 /// Returns whether a numeric field is unset or equal to its default.
-fn is_default(given: JsonObject<'_>, field: &str, default: u64) -> bool {
-    given.number(field).is_ok_and(|number| [0, default].contains(&number.unwrap_or(0)))
+fn is_default(fields: JsonObject<'_>, field: &str, default: u64) -> bool {
+    fields.number(field).is_ok_and(|number| [0, default].contains(&number.unwrap_or(0)))
 }
 
 #[cfg(test)]
@@ -165,15 +165,15 @@ mod tests {
     use super::*;
 
     fn change_of(spec: &Value) -> Result<v1::SwarmSettings, String> {
-        let wanted = parse(JsonObject::of(spec).unwrap()).map_err(|refused| refused.message)?;
-        Ok(changed(wanted, &defaults()))
+        let requested = parse(JsonObject::of(spec).unwrap()).map_err(|error| error.message)?;
+        Ok(changed(requested, &defaults()))
     }
 
     #[test]
     fn client_defaults_change_nothing() {
-        let of_go = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
+        let from_go_client = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
             "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "Dispatcher": {} });
-        for spec in [json!(null), of_go, to_json(&defaults())] {
+        for spec in [json!(null), from_go_client, to_json(&defaults())] {
             assert_eq!(change_of(&spec), Ok(v1::SwarmSettings::default()), "{spec}");
         }
     }
@@ -202,19 +202,19 @@ mod tests {
             (json!({ "Orchestration": { "Other": 1 } }), "Other"),
             (json!({ "Other": 1 }), "Other"),
         ] {
-            let refused = change_of(&spec).unwrap_err();
-            assert!(refused.starts_with(name), "{spec}: {refused}");
+            let error = change_of(&spec).unwrap_err();
+            assert!(error.starts_with(name), "{spec}: {error}");
         }
-        let usual = json!({ "DefaultAddrPool": [ADDRESS_POOL], "SubnetSize": 24 });
-        assert_eq!(refuse_overlay(JsonObject::of(&usual).unwrap()), Ok(()));
+        let default_options = json!({ "DefaultAddrPool": [ADDRESS_POOL], "SubnetSize": 24 });
+        assert_eq!(refuse_overlay(JsonObject::of(&default_options).unwrap()), Ok(()));
         for (init, name) in [
             (json!({ "DefaultAddrPool": ["2.0.0.0/16"] }), "--default-addr-pool ("),
             (json!({ "SubnetSize": 26 }), "--default-addr-pool-mask-length"),
             (json!({ "DataPathAddr": "eth0" }), "--data-path-addr"),
             (json!({ "DataPathPort": 4242 }), "--data-path-port"),
         ] {
-            let refused = refuse_overlay(JsonObject::of(&init).unwrap()).unwrap_err().message;
-            assert!(refused.starts_with(name), "{init}: {refused}");
+            let error = refuse_overlay(JsonObject::of(&init).unwrap()).unwrap_err().message;
+            assert!(error.starts_with(name), "{init}: {error}");
         }
     }
 }

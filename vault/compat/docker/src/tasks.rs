@@ -42,38 +42,38 @@ const STATES: &[&str] = &[
 /// fetched again when its tasks are sent.
 const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
 
-/// Returns all tasks, including unschedulable ones, and a summary of each service. `wanted`
+/// Returns all tasks, including unschedulable ones, and a summary of each service. `filters`
 /// supplies the label filters.
 async fn all(
     backend: &Backend,
-    wanted: &Pairs,
+    filters: &Pairs,
 ) -> Result<(Vec<v1::Task>, ServiceSummaries), HttpError> {
     let request = v1::ListTasksRequest::default();
     let mut tasks = rpc(calls::services(&backend.calls).tasks(request)).await?.tasks;
     let mut services = services::all(backend).await?;
-    let mut outlines = ServiceSummaries::new();
+    let mut summaries = ServiceSummaries::new();
     let mut networks = BTreeMap::new();
     let mut bytes = 0_u64;
     while let Some(service) = services.try_next().await? {
         tasks.extend(placeholder_tasks(&service, &tasks));
         let Service { id, spec, job, .. } = service;
-        let names: Vec<_> = spec.task.networks().iter().map(|one| one.network.clone()).collect();
+        let names: Vec<_> = spec.task.networks().iter().map(|attachment| attachment.network.clone()).collect();
         networks.extend((!names.is_empty()).then(|| (id.clone(), names)));
         bytes = bytes.saturating_add(spec.memory_bytes());
-        let outline = ServiceSummary {
-            has_labels: wanted.admits_labels("label", spec.labels.as_map()),
+        let summary = ServiceSummary {
+            has_labels: filters.admits_labels("label", spec.labels.as_map()),
             has_tty: spec.task.has_tty(),
             iteration: job.map(|job| job.iteration),
             spec: (bytes <= TEMPLATE_BYTES_KEPT).then_some(spec),
         };
-        outlines.insert(id, outline);
+        summaries.insert(id, summary);
     }
     if !networks.is_empty() {
         let nodes = nodes::all(backend).await?.nodes.into_iter();
         let engines = nodes.filter(|node| node.is_engine).map(|node| node.id).collect();
         reachability::warn(&mut tasks, &networks, &engines);
     }
-    Ok((tasks, outlines))
+    Ok((tasks, summaries))
 }
 
 /// The number of digits used for the slot in a placeholder task's ID.
@@ -87,27 +87,27 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
         return Vec::new();
     }
     let is_live = |task: &&v1::Task| {
-        let is_of_this_run = !spec.is_job() || !task.is_outdated;
+        let is_current_run = !spec.is_job() || !task.is_outdated;
         task.service_id == service.id
             && task.desired_state() <= v1::TaskState::Complete
-            && is_of_this_run
+            && is_current_run
     };
-    let mut taken: BTreeSet<u64> = tasks.iter().filter(is_live).map(|task| task.slot).collect();
+    let mut used_slots: BTreeSet<u64> = tasks.iter().filter(is_live).map(|task| task.slot).collect();
     // A slot needs no new task if its latest task has finished and will not be restarted.
     let newest: BTreeMap<u64, &v1::Task> = {
-        let mut own: Vec<_> = tasks.iter().filter(|task| task.service_id == service.id).collect();
-        own.sort_by_key(|task| task.created_at);
-        own.into_iter().map(|task| (task.slot, task)).collect()
+        let mut service_tasks: Vec<_> = tasks.iter().filter(|task| task.service_id == service.id).collect();
+        service_tasks.sort_by_key(|task| task.created_at);
+        service_tasks.into_iter().map(|task| (task.slot, task)).collect()
     };
     let is_done = |task: &&&v1::Task| {
         let state = TaskState::from_number(task.state);
         !task.is_outdated && state.is_some_and(|state| spec.restart.condition.ends_with(state))
     };
-    taken.extend(newest.values().filter(is_done).map(|task| task.slot));
-    let wanted = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
+    used_slots.extend(newest.values().filter(is_done).map(|task| task.slot));
+    let desired = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
     let missing =
-        (1..).filter(|slot| !taken.contains(slot)).take(wanted.saturating_sub(taken.len()));
-    let task = |slot| {
+        (1..).filter(|slot| !used_slots.contains(slot)).take(desired.saturating_sub(used_slots.len()));
+    let placeholder = |slot| {
         let tail: String = service.id.chars().rev().skip(SLOT_DIGITS).collect();
         v1::Task {
             id: format!("{slot:0SLOT_DIGITS$}{tail}"),
@@ -122,7 +122,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
             ..v1::Task::default()
         }
     };
-    missing.map(task).collect()
+    missing.map(placeholder).collect()
 }
 
 /// Returns Swarm's name for a state, which is the enum's name in lowercase.
@@ -162,7 +162,7 @@ impl TaskFormatter {
                 Some(_) => services::find(&self.backend, &task.service_id)
                     .await
                     .ok()
-                    .map(|one| docker::task(&one.spec)),
+                    .map(|service| docker::task(&service.spec)),
                 None => None,
             };
             self.last = (task.service_id.clone(), template);
@@ -196,7 +196,7 @@ impl TaskFormatter {
         if !task.error.is_empty() {
             status["Err"] = task.error.as_str().into();
         }
-        let mut shown = json!({
+        let mut object = json!({
             "ID": task.id,
             "Version": { "Index": 1 },
             "CreatedAt": time::rfc3339(task.created_at),
@@ -210,32 +210,32 @@ impl TaskFormatter {
         // those slots.
         let slot = task.slot.saturating_sub(job.is_some().into());
         if slot != 0 {
-            shown["Slot"] = slot.into();
+            object["Slot"] = slot.into();
         }
         if let Some(job) = job.filter(|_| !task.is_outdated) {
-            shown["JobIteration"] = json!({ "Index": job });
+            object["JobIteration"] = json!({ "Index": job });
         }
-        shown["NodeID"] = task.node_id.as_str().into();
-        shown["Status"] = status;
-        shown["DesiredState"] = state(task.desired_state()).into();
-        shown
+        object["NodeID"] = task.node_id.as_str().into();
+        object["Status"] = status;
+        object["DesiredState"] = state(task.desired_state()).into();
+        object
     }
 }
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
-    let wanted = query.wanted(FILTERS)?;
+    let filters = query.wanted(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
-    let (mut tasks, services) = all(backend, &wanted).await?;
-    let v1::ListNodesResponse { self_id: own, nodes, .. } = nodes::all(backend).await?;
+    let (mut tasks, services) = all(backend, &filters).await?;
+    let v1::ListNodesResponse { self_id, nodes, .. } = nodes::all(backend).await?;
     // Labels are deleted with their service, so the tasks of a removed stack cannot be identified.
     // A client that is waiting for such a stack to stop is therefore sent every stopping task that
     // has no service. Waiting for too many tasks is safer than, for example, starting a second copy
     // of a database.
     let is_stack_gone =
-        query.text("filters").contains(STACK) && !services.values().any(|one| one.has_labels);
+        query.text("filters").contains(STACK) && !services.values().any(|service| service.has_labels);
     let has_labels = |task: &v1::Task| {
-        let without = || wanted.admits_labels("label", &BTreeMap::new());
-        services.get(&task.service_id).map_or_else(without, |service| service.has_labels)
+        let matches_unlabeled = || filters.admits_labels("label", &BTreeMap::new());
+        services.get(&task.service_id).map_or_else(matches_unlabeled, |service| service.has_labels)
     };
     let is_ending = |task: &v1::Task| {
         !services.contains_key(&task.service_id)
@@ -244,35 +244,35 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
                 .iter()
                 .any(|node| node.id == task.node_id && node.state() == v1::NodeState::Ready)
     };
-    let is_wanted = |task: &v1::Task| {
+    let is_match = |task: &v1::Task| {
         let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
         let name = format!("{}.{slot}.{}", task.service_name, task.id);
         let desired = state(task.desired_state());
         let is_node = |node: &str| {
             node == task.node_id
                 || node == task.node_hostname
-                || node == "self" && own == task.node_id
+                || node == "self" && self_id == task.node_id
         };
-        wanted.admits("id", |id| task.id.starts_with(id))
-            && wanted.admits("name", |wanted| name.starts_with(wanted))
-            && wanted.admits("service", |one| one == task.service_id || one == task.service_name)
-            && wanted.admits("node", is_node)
-            && wanted.admits("desired-state", |wanted| match wanted {
+        filters.admits("id", |id| task.id.starts_with(id))
+            && filters.admits("name", |prefix| name.starts_with(prefix))
+            && filters.admits("service", |reference| reference == task.service_id || reference == task.service_name)
+            && filters.admits("node", is_node)
+            && filters.admits("desired-state", |requested| match requested {
                 // Clients expect a finished task to have the desired state `shutdown`.
                 "accepted" | "running" => desired == "running",
-                wanted => wanted == desired,
+                requested => requested == desired,
             })
-            && wanted.admits("runtime", |runtime| runtime == "container")
-            && wanted.admits("_up-to-date", |wanted| (wanted == "true") != task.is_outdated)
+            && filters.admits("runtime", |runtime| runtime == "container")
+            && filters.admits("_up-to-date", |flag| (flag == "true") != task.is_outdated)
             && (has_labels(task) || is_stack_gone && is_ending(task))
     };
-    tasks.retain(is_wanted);
-    tasks.sort_by(|one, other| one.service_id.cmp(&other.service_id));
+    tasks.retain(is_match);
+    tasks.sort_by(|a, b| a.service_id.cmp(&b.service_id));
     // Stream the tasks, because each includes its own copy of a potentially large template.
     let start = (tasks.into_iter(), TaskFormatter::new(backend, services));
-    response::list(stream::unfold(start, async |(mut tasks, mut shown)| {
-        let text = shown.show(&tasks.next()?).await.to_string();
-        Some((Ok(text.into_bytes()), (tasks, shown)))
+    response::list(stream::unfold(start, async |(mut tasks, mut formatter)| {
+        let text = formatter.show(&tasks.next()?).await.to_string();
+        Some((Ok(text.into_bytes()), (tasks, formatter)))
     }))
 }
 
@@ -283,7 +283,7 @@ pub(crate) async fn find_with_tty(
 ) -> Result<(v1::Task, bool), HttpError> {
     let (task, services) = find(backend, reference).await?;
     let has_tty =
-        !task.is_outdated && services.get(&task.service_id).is_some_and(|one| one.has_tty);
+        !task.is_outdated && services.get(&task.service_id).is_some_and(|service| service.has_tty);
     Ok((task, has_tty))
 }
 
@@ -292,11 +292,11 @@ async fn find(
     reference: &str,
 ) -> Result<(v1::Task, ServiceSummaries), HttpError> {
     let (tasks, services) = all(backend, &Query::default().wanted(FILTERS)?).await?;
-    let mut fitting = tasks.into_iter().filter(|task| task.id.starts_with(reference));
-    let missing =
+    let mut matches = tasks.into_iter().filter(|task| task.id.starts_with(reference));
+    let not_found =
         || HttpError::new(hyper::StatusCode::NOT_FOUND, format!("task {reference} not found"));
-    let first = fitting.next().filter(|_| !reference.is_empty()).ok_or_else(missing)?;
-    match fitting.count() {
+    let first = matches.next().filter(|_| !reference.is_empty()).ok_or_else(not_found)?;
+    match matches.count() {
         0 => Ok((first, services)),
         others => Err(HttpError::bad(format!(
             "task {reference} is ambiguous ({} matches found)",
@@ -340,19 +340,19 @@ mod tests {
             ..v1::Task::default()
         };
         let tasks = [task(2, v1::TaskState::Running), task(1, v1::TaskState::Shutdown)];
-        let shown = placeholder_tasks(&service, &tasks);
-        let ids: Vec<_> = shown.iter().map(|task| (task.slot, task.id.as_str())).collect();
+        let placeholders = placeholder_tasks(&service, &tasks);
+        let ids: Vec<_> = placeholders.iter().map(|task| (task.slot, task.id.as_str())).collect();
         assert_eq!(ids, [(1, "0000001rqponmlkjihgfedcba"), (3, "0000003rqponmlkjihgfedcba")]);
-        assert!(shown.iter().all(|task| task.error == service.obstacle));
-        let mut once = service.clone();
-        once.spec.restart.condition = RestartCondition::Never;
-        let mut done = tasks.clone();
-        done[1].state = v1::TaskState::Complete.into();
+        assert!(placeholders.iter().all(|task| task.error == service.obstacle));
+        let mut no_restart = service.clone();
+        no_restart.spec.restart.condition = RestartCondition::Never;
+        let mut finished_tasks = tasks.clone();
+        finished_tasks[1].state = v1::TaskState::Complete.into();
         assert_eq!(
-            placeholder_tasks(&once, &done).iter().map(|task| task.slot).collect::<Vec<_>>(),
+            placeholder_tasks(&no_restart, &finished_tasks).iter().map(|task| task.slot).collect::<Vec<_>>(),
             [3]
         );
-        let open = Service { obstacle: String::new(), ..service };
-        assert!(placeholder_tasks(&open, &tasks).is_empty());
+        let schedulable = Service { obstacle: String::new(), ..service };
+        assert!(placeholder_tasks(&schedulable, &tasks).is_empty());
     }
 }

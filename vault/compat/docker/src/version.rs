@@ -29,14 +29,14 @@ impl Versions {
     /// Rejects a requested API version that is outside this range.
     pub(crate) fn require(self, version: u32) -> Result<(), HttpError> {
         let Self { oldest, newest } = self;
-        let refused = |text: String| Err(HttpError::new(StatusCode::BAD_REQUEST, text));
+        let reject = |text: String| Err(HttpError::new(StatusCode::BAD_REQUEST, text));
         if version > newest {
-            return refused(format!(
+            return reject(format!(
                 "client version 1.{version} is too new. Maximum supported API version is 1.{newest}"
             ));
         }
         if version < oldest {
-            return refused(format!(
+            return reject(format!(
                 "client version 1.{version} is too old. Minimum supported API version is 1.{oldest}, \
                  please upgrade your client to a newer version"
             ));
@@ -64,8 +64,8 @@ mod tests {
             ("2.0", None, None),
             ("", None, None),
         ] {
-            let said = json!({ "ApiVersion": newest, "MinAPIVersion": oldest });
-            let shared = Versions::shared(&said).map(|one| (one.oldest, one.newest));
+            let response = json!({ "ApiVersion": newest, "MinAPIVersion": oldest });
+            let shared = Versions::shared(&response).map(|range| (range.oldest, range.newest));
             assert_eq!(shared, expected, "{newest}, {oldest:?}");
         }
     }

@@ -27,29 +27,29 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
     if !(1..=PATHS_MAX).contains(&paths.len()) {
         return Err(Failure::invalid(format!("paths must be supplied: expected 1 to {PATHS_MAX}")));
     }
-    let mut all = BTreeMap::new();
+    let mut by_path = BTreeMap::new();
     for path in &paths {
         let list = capabilities(&request.channel, path.trim_start_matches('/')).await?;
         if paths.len() == 1 {
-            all.insert("capabilities", list.clone());
+            by_path.insert("capabilities", list.clone());
         }
-        all.insert(path, list);
+        by_path.insert(path, list);
     }
-    Ok(envelope::mirrored(&all))
+    Ok(envelope::mirrored(&by_path))
 }
 
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {
     let route = Route::of(path);
     let mut list = Vec::new();
     let (kind, name, verbs) = rights(route).unwrap_or_default();
-    for (verb, words) in verbs {
+    for (verb, granted) in verbs {
         let verb = (*verb).to_owned();
         let kind = kind.to_owned();
         let name = name.clone();
         let call = v1::CanIRequest { verb, kind, name, subject: String::new() };
         let reply = AccessClient::new(channel.clone()).can_i(call).await;
         if reply.map(|reply| reply.get_ref().allowed).or_else(false_if_refused)? {
-            list.extend(*words);
+            list.extend(*granted);
         }
     }
     if let Route::Kv { mount, endpoint: "metadata", key } = route {

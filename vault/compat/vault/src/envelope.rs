@@ -69,14 +69,14 @@ impl<D: Serialize, A: Serialize> Envelope<D, A> {
 /// Responds with an envelope that repeats the fields of `data` at the top level, as parts of `sys/`
 /// do for older clients.
 pub(crate) fn mirrored(data: &impl Serialize) -> Response {
-    let mut all = serde_json::Map::new();
+    let mut merged = serde_json::Map::new();
     // The envelope comes last, so that its fields win if a name is in both.
     for part in [serde_json::to_value(data), serde_json::to_value(Envelope::data(data))] {
         if let Ok(serde_json::Value::Object(fields)) = part {
-            all.extend(fields);
+            merged.extend(fields);
         }
     }
-    json(StatusCode::OK, &all)
+    json(StatusCode::OK, &merged)
 }
 
 pub(crate) fn no_content() -> Response {

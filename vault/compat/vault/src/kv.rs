@@ -172,7 +172,7 @@ impl Subkeys {
     fn of(json: &RawValue, depth: u32) -> Option<Self> {
         let depth = depth.checked_sub(1).filter(|_| json.get().starts_with('{'))?;
         let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json.get()).ok()?;
-        let below = |value| Self::of(value, depth).filter(|inner| !inner.0.is_empty());
-        Some(Self(fields.into_iter().map(|(name, value)| (name, below(value))).collect()))
+        let subkeys_of = |value| Self::of(value, depth).filter(|inner| !inner.0.is_empty());
+        Some(Self(fields.into_iter().map(|(name, value)| (name, subkeys_of(value))).collect()))
     }
 }

@@ -60,17 +60,17 @@ pub fn is_public(path: &str) -> bool {
 /// A malformed credential is returned too, so that the request is rejected instead of being served
 /// with the rights of its connection.
 pub fn take_token(headers: &mut HeaderMap) -> Option<Zeroizing<String>> {
-    let [own, standard] = ["x-vault-token", "authorization"].map(|name| {
+    let [vault_header, authorization] = ["x-vault-token", "authorization"].map(|name| {
         let is_ambiguous =
             headers.get_all(name).iter().any(|value| Some(value) != headers.get(name));
         headers
             .remove(name)
             .map(|value| if is_ambiguous { HeaderValue::from_static("") } else { value })
     });
-    let own = own.filter(|value| !value.is_empty() || standard.is_none());
-    let token = match &own {
+    let vault_header = vault_header.filter(|value| !value.is_empty() || authorization.is_none());
+    let token = match &vault_header {
         Some(value) => value.to_str().unwrap_or_default(),
-        None => match standard.as_ref()?.to_str().unwrap_or_default().split_once(' ') {
+        None => match authorization.as_ref()?.to_str().unwrap_or_default().split_once(' ') {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token,
             _ => "",
         },

@@ -53,11 +53,11 @@ impl Params {
         let mut pairs = form.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty());
         for pair in pairs.by_ref().take(ITEMS_MAX) {
             let mut parts = pair.splitn(2, |byte| *byte == b'=');
-            let mut next = || unescape(parts.next().unwrap_or_default()).ok_or_else(invalid);
-            values.entry(next()?).or_default().push(next()?);
+            let mut next_part = || unescape(parts.next().unwrap_or_default()).ok_or_else(invalid);
+            values.entry(next_part()?).or_default().push(next_part()?);
         }
-        let joined = |(name, all): (_, Vec<_>)| Some((name, to_raw_value(&all.join(",")).ok()?));
-        let params: Option<_> = values.into_iter().map(joined).collect();
+        let join_values = |(name, texts): (_, Vec<_>)| Some((name, to_raw_value(&texts.join(",")).ok()?));
+        let params: Option<_> = values.into_iter().map(join_values).collect();
         params.filter(|_| pairs.next().is_none()).map(Self).ok_or_else(invalid)
     }
 
@@ -185,18 +185,18 @@ impl<T: Param> Param for Vec<T> {
     const EXPECTED: &'static str = "a list of at most 1000 valid items";
 
     fn parse(json: &RawValue) -> Option<Self> {
-        let fits = |text: &str| text.matches(',').count() < ITEMS_MAX;
-        if json.get().starts_with('[') && fits(json.get()) {
+        let is_within_limit = |text: &str| text.matches(',').count() < ITEMS_MAX;
+        if json.get().starts_with('[') && is_within_limit(json.get()) {
             let items: Vec<&RawValue> = serde_json::from_str(json.get()).ok()?;
             return items.into_iter().map(T::parse).collect();
         }
-        let text = String::parse(json).filter(|text| fits(text))?;
-        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-        items.map(|item| T::parse(&to_raw_value(item).ok()?)).collect()
+        let text = String::parse(json).filter(|text| is_within_limit(text))?;
+        let items = text.split(',').map(str::trim).filter(|text| !text.is_empty());
+        items.map(|text| T::parse(&to_raw_value(text).ok()?)).collect()
     }
 }
 
 fn unescape(part: &[u8]) -> Option<String> {
-    let spaced: Vec<_> = part.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
-    String::from_utf8(percent_decode(&spaced).collect()).ok()
+    let with_spaces: Vec<_> = part.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
+    String::from_utf8(percent_decode(&with_spaces).collect()).ok()
 }

@@ -85,8 +85,8 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
         }
     };
     let names = parse_names(body)?;
-    let new = NewKey::generate(kind, &entropy::source());
-    let NewKey { key, csr, .. } = new.map_err(|error| Status::internal(error.to_string()))?;
+    let generated = NewKey::generate(kind, &entropy::source());
+    let NewKey { key, csr, .. } = generated.map_err(|error| Status::internal(error.to_string()))?;
     let key = Some((key.expose_pem(), label));
     certify(request, role, Order { csr, names, key, warning: None }).await
 }
@@ -132,12 +132,12 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         private_key_type: order.key.as_ref().map(|(_, label)| *label),
     };
     let has_no_subject =
-        key.is_some() && Summary::of_pem(&signed.chain).is_some_and(|one| one.subject.is_empty());
-    let no_subject = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));
+        key.is_some() && Summary::of_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
+    let subject_warning = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));
     let envelope = Envelope::data(issued)
         .with_warning(order.warning)
         .with_warning(ttl_warning(ttl_secs, &cert));
-    Ok(envelope.with_warning(no_subject).with_warning(body.warning()).ok())
+    Ok(envelope.with_warning(subject_warning).with_warning(body.warning()).ok())
 }
 
 impl Format {
@@ -177,9 +177,9 @@ fn refusal(status: Status, role: &str) -> Failure {
         text.strip_prefix("profile ").and_then(|rest| rest.split_once(" does not allow "));
     match (status.code(), refused.and_then(|(_, rest)| rest.split_once(';'))) {
         (Code::NotFound, _) => Failure::invalid(format!("unknown role: {role}")),
-        (Code::PermissionDenied, Some((what, hint))) => {
-            let what = what.replace("the name ", "common name ");
-            Failure::invalid(format!("{what} not allowed by this role;{hint}"))
+        (Code::PermissionDenied, Some((rejected_name, hint))) => {
+            let rejected_name = rejected_name.replace("the name ", "common name ");
+            Failure::invalid(format!("{rejected_name} not allowed by this role;{hint}"))
         }
         _ => status.into(),
     }

@@ -33,8 +33,8 @@ fn only_logins_status_and_ca_files_are_public() {
 
 #[test]
 fn both_token_headers_are_removed() {
-    let own = HeaderName::from_static("x-vault-token");
-    let standard = AUTHORIZATION;
+    let vault_header = HeaderName::from_static("x-vault-token");
+    let authorization = AUTHORIZATION;
     for (first, second, expected) in [
         ("a", "Bearer b", Some("a")),
         ("", "bearer b", Some("b")),
@@ -42,7 +42,7 @@ fn both_token_headers_are_removed() {
         ("", "", Some("")),
     ] {
         let mut headers = HeaderMap::new();
-        for (name, value) in [(&own, first), (&own, first), (&standard, second)] {
+        for (name, value) in [(&vault_header, first), (&vault_header, first), (&authorization, second)] {
             headers.append(name, HeaderValue::from_static(value));
         }
         assert_eq!(take_token(&mut headers).as_deref().map(String::as_str), expected, "{second}");
@@ -76,12 +76,12 @@ fn parameters_are_loosely_typed() {
 
 #[test]
 fn lists_and_forms_are_bounded() {
-    for (count, fits) in [(1_000, true), (1_001, false)] {
+    for (count, is_accepted) in [(1_000, true), (1_001, false)] {
         let list = vec!["1"; count].join(",");
         let form = vec!["a=1"; count].join("&");
-        assert_eq!(param::<Vec<i64>>(&format!(r#"{{"a":[{list}]}}"#)).is_some(), fits);
-        assert_eq!(param::<Vec<i64>>(&format!("a={list}")).is_some(), fits);
-        assert_eq!(param::<String>(&form).is_some(), fits);
+        assert_eq!(param::<Vec<i64>>(&format!(r#"{{"a":[{list}]}}"#)).is_some(), is_accepted);
+        assert_eq!(param::<Vec<i64>>(&format!("a={list}")).is_some(), is_accepted);
+        assert_eq!(param::<String>(&form).is_some(), is_accepted);
     }
 }
 

@@ -55,15 +55,15 @@ pub(crate) async fn serve(
     if endpoint == "detailed-metadata" {
         return Err(Failure::unsupported(endpoint, "list metadata/ instead"));
     }
-    let found = mounts::inspect(request.channel, mount).await;
-    if found.as_ref().is_ok_and(|mount| mount.exists) {
+    let lookup = mounts::inspect(request.channel, mount).await;
+    if lookup.as_ref().is_ok_and(|mount| mount.exists) {
         return Ok(kv_v1(request.operation));
     }
     // Mounts are usually named after their engine, as in `pki_int` or `aws-prod`.
     if let Some(refusal) = mount.split(['_', '-']).next().and_then(engine) {
         return Err(refusal);
     }
-    found?;
+    lookup?;
     let message = format!("no handler for route \"{mount}/{rest}\". route entry not found.");
     Err(Failure::new(StatusCode::NOT_FOUND, message))
 }

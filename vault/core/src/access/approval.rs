@@ -45,35 +45,35 @@ impl Policy {
         after: Option<ObjectId>,
         now: Timestamp,
     ) -> impl Iterator<Item = &'a AccessRequest> {
-        let behind = self.requests.range((after.map_or(Unbounded, Excluded), Unbounded));
-        behind.map(|(_, one)| one).filter(move |one| {
-            let is_seen = rights.identity().is_some_and(|own| own.id == one.requester)
-                || rights.may(Verb::See, Kind::Access, one.wanted.names.as_str());
-            is_seen && self.requester(one, now).is_some()
+        let remaining = self.requests.range((after.map_or(Unbounded, Excluded), Unbounded));
+        remaining.map(|(_, request)| request).filter(move |request| {
+            let is_visible = rights.identity().is_some_and(|caller| caller.id == request.requester)
+                || rights.may(Verb::See, Kind::Access, request.wanted.names.as_str());
+            is_visible && self.requester(request, now).is_some()
         })
     }
 
     /// Returns up to `limit` identities that could approve a request now.
     pub fn approvers(
         &self,
-        wanted: &RequestedGrant,
+        requested: &RequestedGrant,
         now: Timestamp,
         limit: usize,
     ) -> Vec<SubjectName> {
-        let need = RequiredRight::to_grant(&wanted.binding(now));
-        let holders = self.holders(&need, now).map(|holder| holder.subject);
-        holders.filter(|name| !name.is_built_in() && *name != wanted.subject).take(limit).collect()
+        let required = RequiredRight::to_grant(&requested.binding(now));
+        let holders = self.holders(&required, now).map(|holder| holder.subject);
+        holders.filter(|name| !name.is_built_in() && *name != requested.subject).take(limit).collect()
     }
 
     /// Returns the policy that would result from approving a request now. If the requester already
     /// has the same binding with a later expiry, that binding is left unchanged.
     pub fn with_approved(
         &self,
-        wanted: &RequestedGrant,
+        requested: &RequestedGrant,
         now: Timestamp,
     ) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
-        let binding = wanted.binding(now);
+        let binding = requested.binding(now);
         if !self.outlasts(&binding) {
             next.grant(&binding, now)?;
         }
@@ -82,10 +82,10 @@ impl Policy {
 
     pub(super) fn needs_of_request(
         &self,
-        step: &RequestChange,
+        change: &RequestChange,
         now: Timestamp,
     ) -> Vec<RequiredRight> {
-        let RequestChange::Close(id, decision) = step else { return Vec::new() };
+        let RequestChange::Close(id, decision) = change else { return Vec::new() };
         let Some(request) = self.requests.get(id) else { return Vec::new() };
         let binding = request.wanted.binding(now);
         match decision.verdict {
@@ -100,18 +100,18 @@ impl Policy {
     /// to root.
     pub(crate) fn require_author(
         &self,
-        step: &RequestChange,
+        change: &RequestChange,
         rights: &Rights,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         rights.require_login()?;
-        let own = rights.identity().map(|one| &one.name);
-        let (id, decision) = match step {
-            RequestChange::Open(_, wanted) if own != Some(&wanted.subject) => {
+        let caller = rights.identity().map(|identity| &identity.name);
+        let (id, decision) = match change {
+            RequestChange::Open(_, requested) if caller != Some(&requested.subject) => {
                 return denied("only an identity can request a role, and only for itself");
             }
-            RequestChange::Open(_, wanted) if wanted.is_within(rights, now) => {
-                let grant = wanted.as_grant();
+            RequestChange::Open(_, requested) if requested.is_within(rights, now) => {
+                let grant = requested.as_grant();
                 return denied(&format!(
                     "you do not need approval for this. Run: coffer access grant {grant}"
                 ));
@@ -119,19 +119,19 @@ impl Policy {
             RequestChange::Open(..) => return Ok(()),
             RequestChange::Close(id, decision) => (id, decision),
         };
-        let mut seen = self.requests_for(rights, None, now);
-        let wanted = &seen.find(|one| one.id == *id).ok_or_else(|| no_request(*id))?.wanted;
-        let subject = &wanted.subject;
-        let is_requester = own == Some(&wanted.subject);
+        let mut visible = self.requests_for(rights, None, now);
+        let requested = &visible.find(|request| request.id == *id).ok_or_else(|| no_request(*id))?.wanted;
+        let subject = &requested.subject;
+        let is_requester = caller == Some(&requested.subject);
         match decision.verdict {
-            _ if decision.by.as_ref() != own => {
+            _ if decision.by.as_ref() != caller => {
                 denied("you cannot decide on behalf of another identity")
             }
             // Reject approvers without an identity. The requester may also be root on a manager or
             // a member of a built-in group, so a self-approval could not be detected.
-            Verdict::Approved if own.is_none() => denied(&format!(
+            Verdict::Approved if caller.is_none() => denied(&format!(
                 "root and the built-in groups cannot approve requests, because {subject} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
-                wanted.as_grant()
+                requested.as_grant()
             )),
             Verdict::Approved if is_requester => {
                 denied("you cannot approve your own request: ask another admin")
@@ -145,11 +145,11 @@ impl Policy {
 
     pub(super) fn change_request(
         &mut self,
-        step: &RequestChange,
+        change: &RequestChange,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        match step {
-            RequestChange::Open(id, wanted) => self.open_request(*id, wanted, now),
+        match change {
+            RequestChange::Open(id, requested) => self.open_request(*id, requested, now),
             RequestChange::Close(id, decision) => self.close_request(*id, decision, now),
         }
     }
@@ -157,10 +157,10 @@ impl Policy {
     fn open_request(
         &mut self,
         id: ObjectId,
-        wanted: &RequestedGrant,
+        requested: &RequestedGrant,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let RequestedGrant { subject, role, names, duration_secs, reason } = wanted;
+        let RequestedGrant { subject, role, names, duration_secs, reason } = requested;
         let identity = self.identity(subject.as_str());
         let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
         if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(duration_secs) {
@@ -173,21 +173,21 @@ impl Policy {
                 "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters are escaped and count as several"
             ));
         }
-        if self.outlasts(&wanted.binding(now)) {
+        if self.outlasts(&requested.binding(now)) {
             return invalid(format!(
                 "{subject} already has the {role} role over '{names}' for at least that long"
             ));
         }
         // No requester can be at its limit while all requests together are below it.
         let dropped_by = self.dropped_by(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
-        let ended = self.requests().filter(|one| one.until <= dropped_by).map(|one| one.id);
-        for id in ended.collect::<Vec<_>>() {
+        let expired = self.requests().filter(|request| request.until <= dropped_by).map(|request| request.id);
+        for id in expired.collect::<Vec<_>>() {
             self.requests.remove(&id);
         }
         // Closed requests also count toward the limit. Otherwise a caller could fill the audit log
         // by repeatedly opening and withdrawing requests.
-        let own = self.requests().filter(|one| one.requester == requester).count();
-        if own >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
+        let request_count = self.requests().filter(|request| request.requester == requester).count();
+        if request_count >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
             return Err(RefusalKind::Full.because(format!(
                 "too many requests: the limit is {IDENTITY_REQUESTS_MAX} requests an hour per identity and {ACCESS_REQUESTS_MAX} in total. Wait, or ask an admin for a grant"
             )));
@@ -195,9 +195,9 @@ impl Policy {
         if self.requests.contains_key(&id) {
             return invalid(format!("request {id} already exists and cannot be changed"));
         }
-        let wanted = wanted.clone();
+        let requested = requested.clone();
         let until = now.plus(ACCESS_REQUEST_NS);
-        self.put_request(AccessRequest { id, requester, wanted, until, decision: None });
+        self.put_request(AccessRequest { id, requester, wanted: requested, until, decision: None });
         Ok(())
     }
 
@@ -231,14 +231,14 @@ impl Policy {
     /// Returns whether the identity could grant the requested role itself, using any of its logins.
     /// If it could not, it also cannot approve its own request by adding a login to another
     /// identity, because adding a login requires all of that identity's rights.
-    fn could_grant(&self, identity: &Identity, wanted: &RequestedGrant, now: Timestamp) -> bool {
+    fn could_grant(&self, identity: &Identity, requested: &RequestedGrant, now: Timestamp) -> bool {
         let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
-        let on_socket = users.map(|user| self.rights_of_user(Some(user.clone()), now));
+        let socket_rights = users.map(|user| self.rights_of_user(Some(user.clone()), now));
         // A session also has the groups that its identity provider reported.
-        let in_session = identity.sessions.iter().map(|one| self.rights_of_key(&one.key, now));
-        let mut all =
-            on_socket.chain(in_session).chain([self.rights_of_subject(&identity.name, now)]);
-        all.any(|rights| wanted.is_within(&rights, now))
+        let session_rights = identity.sessions.iter().map(|session| self.rights_of_key(&session.key, now));
+        let mut all_rights =
+            socket_rights.chain(session_rights).chain([self.rights_of_subject(&identity.name, now)]);
+        all_rights.any(|rights| requested.is_within(&rights, now))
     }
 
     /// Returns the requesting identity, or `None` if the request has expired or the identity was
@@ -249,20 +249,20 @@ impl Policy {
     }
 
     fn outlasts(&self, binding: &Binding) -> bool {
-        let own = self.bindings_of(binding.subject.as_str());
-        own.iter().any(|one| one.is(binding) && one.until >= binding.until)
+        let bindings = self.bindings_of(binding.subject.as_str());
+        bindings.iter().any(|existing| existing.is(binding) && existing.until >= binding.until)
     }
 
     /// Returns the audit details for a change to a request: the full requested grant, and the
     /// reason.
-    pub(crate) fn describe_request(&self, step: &RequestChange) -> (String, Note) {
-        let wanted = match step {
-            RequestChange::Open(_, wanted) => Some(wanted),
-            RequestChange::Close(id, _) => self.requests.get(id).map(|one| &one.wanted),
+    pub(crate) fn describe_request(&self, change: &RequestChange) -> (String, Note) {
+        let requested = match change {
+            RequestChange::Open(_, requested) => Some(requested),
+            RequestChange::Close(id, _) => self.requests.get(id).map(|request| &request.wanted),
         };
-        wanted.map_or_else(
-            || (step.to_string(), Note::NONE),
-            |wanted| (format!("{step}: {}", wanted.as_grant()), wanted.reason.clone()),
+        requested.map_or_else(
+            || (change.to_string(), Note::NONE),
+            |requested| (format!("{change}: {}", requested.as_grant()), requested.reason.clone()),
         )
     }
 }

@@ -44,15 +44,15 @@ impl Policy {
     /// group has at that point in the batch.
     pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
         let mut policy = self.clone();
-        let mut needs = Vec::new();
+        let mut required = Vec::new();
         for step in &batch.steps {
-            needs.extend(policy.needs_in_batch(step, now));
+            required.extend(policy.needs_in_batch(step, now));
             // Stop at the first error, because it will cause the whole batch to be rejected.
             if policy.apply_in_batch(step, now).is_err() {
                 break;
             }
         }
-        needs
+        required
     }
 
     pub(crate) fn needs_in_batch(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {

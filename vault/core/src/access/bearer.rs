@@ -118,16 +118,16 @@ impl Session {
 impl Rights {
     /// Returns the names that represent these rights in Vault's lists of policies.
     pub fn policies(&self) -> Vec<String> {
-        let own = self.subjects().next().or_else(|| self.is_root().then_some("root"));
-        [DEFAULT_POLICY].into_iter().chain(own).map(str::to_owned).collect()
+        let identity = self.subjects().next().or_else(|| self.is_root().then_some("root"));
+        [DEFAULT_POLICY].into_iter().chain(identity).map(str::to_owned).collect()
     }
 
     /// Rejects a list of policies for a child session unless it asks for exactly these rights.
     /// Ignoring the list would give the child more rights than its creator intended.
-    pub fn require_same_policies(&self, wanted: &[String]) -> Result<(), AccessRefusal> {
-        let own = self.policies();
-        let has_identity = own.last().is_some_and(|name| wanted.contains(name));
-        if wanted.is_empty() || has_identity && wanted.iter().all(|name| own.contains(name)) {
+    pub fn require_same_policies(&self, requested: &[String]) -> Result<(), AccessRefusal> {
+        let policies = self.policies();
+        let has_identity = policies.last().is_some_and(|name| requested.contains(name));
+        if requested.is_empty() || has_identity && requested.iter().all(|name| policies.contains(name)) {
             return Ok(());
         }
         Err(RefusalKind::Invalid.because(
@@ -161,8 +161,8 @@ impl Policy {
 
     /// Returns the login or access token that a session descends from, which may be itself.
     pub fn root_ancestor(&self, key: KeyDigest) -> KeyDigest {
-        let parent = |key: KeyDigest| self.programs.find(&key)?.1.lease?.parent;
-        (0..ANCESTORS_MAX).fold(key, |key, _| parent(key).unwrap_or(key))
+        let parent_of = |key: KeyDigest| self.programs.find(&key)?.1.lease?.parent;
+        (0..ANCESTORS_MAX).fold(key, |key, _| parent_of(key).unwrap_or(key))
     }
 
     /// Looks up a key, ignoring its ancestors. An access token acts as its own session.
@@ -191,8 +191,8 @@ impl Policy {
 
     fn remove_token(&mut self, digest: TokenDigest, now: Timestamp) -> Result<(), AccessRefusal> {
         // This also works while the identity is suspended, since resuming it would revive the token.
-        let gone = || RefusalKind::Unauthenticated.because("this token was already revoked");
-        let identity = self.owner(&Credential::Token(digest)).ok_or_else(gone)?;
+        let already_revoked = || RefusalKind::Unauthenticated.because("this token was already revoked");
+        let identity = self.owner(&Credential::Token(digest)).ok_or_else(already_revoked)?;
         let unchanged = IdentityChange::of(identity.name.clone(), identity.id);
         self.change_identity(&IdentityChange { remove_token: Some(digest), ..unchanged }, now)
     }
@@ -205,12 +205,12 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&key)?;
-        let (identity, Session { by, .. }) = self.valid_session(&parent, now)?;
+        let (identity, Session { by: origin, .. }) = self.valid_session(&parent, now)?;
         let mut lease = Lease { parent: Some(parent), issued_at: now, renewed_at: now, terms };
         let until = lease.expiry(0, now);
         lease.terms.ttl_ns = until.nanos().saturating_sub(now.nanos());
         self.make_room_for_program(now);
-        let child = Session { lease: Some(lease), ..Session::new(key, by, until) };
+        let child = Session { lease: Some(lease), ..Session::new(key, origin, until) };
         self.programs.insert(identity.name.clone(), child);
         match (self.authenticate(&parent), self.authenticate(&key)) {
             (_, Some(_)) => Ok(()),
@@ -224,13 +224,13 @@ impl Policy {
     }
 
     fn renew(&mut self, key: KeyDigest, ttl_ns: u64, now: Timestamp) -> Result<(), AccessRefusal> {
-        let (identity, Session { by, lease, .. }) = self.valid_session(&key, now)?;
+        let (identity, Session { by: origin, lease, .. }) = self.valid_session(&key, now)?;
         let renewable = lease.filter(|lease| lease.terms.is_renewable);
         let until = renewable
             .ok_or_else(|| RefusalKind::Invalid.because("lease is not renewable"))?
             .expiry(ttl_ns, now);
         let lease = lease.map(|lease| Lease { renewed_at: now, ..lease });
-        let renewed = Session { lease, ..Session::new(key, by, until) };
+        let renewed = Session { lease, ..Session::new(key, origin, until) };
         self.programs.insert(identity.name.clone(), renewed);
         Ok(())
     }

@@ -372,8 +372,8 @@ mod tests {
     #[test]
     fn each_call_rule_admits_only_the_intended_callers() {
         use Caller::{Certified, Manager, Operator, Owner, Remote, Root, Stranger, Worker};
-        for (call, _, _, who) in CALLS {
-            let expected: &[Caller] = match who {
+        for (call, _, _, rule) in CALLS {
+            let expected: &[Caller] = match rule {
                 CallRule::Root(_) => &[Root, Owner],
                 CallRule::Socket => &[Root, Owner, Operator],
                 CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
@@ -394,10 +394,10 @@ mod tests {
     // Covers case 70 in docs/attacks.md.
     #[test]
     fn cluster_critical_calls_require_root_or_admin() {
-        let of = |is: fn(&CallRule) -> bool| {
-            CALLS.iter().filter(|(.., who)| is(who)).map(|(call, ..)| *call).collect::<Vec<_>>()
+        let calls_where = |predicate: fn(&CallRule) -> bool| {
+            CALLS.iter().filter(|(.., rule)| predicate(rule)).map(|(call, ..)| *call).collect::<Vec<_>>()
         };
-        let roots = [
+        let root_calls = [
             Call::SwarmJoin,
             Call::SwarmTime,
             Call::BackupSave,
@@ -407,9 +407,9 @@ mod tests {
             Call::BackupRestoreSecrets,
             Call::BackupSchedule,
         ];
-        assert_eq!(of(|who| matches!(who, CallRule::Root(_))), roots);
+        assert_eq!(calls_where(|rule| matches!(rule, CallRule::Root(_))), root_calls);
         // Root can delegate these calls by granting the admin role over all names.
-        let admins = [
+        let admin_calls = [
             Call::SwarmUpdate,
             Call::SwarmUnlockKey,
             Call::SwarmActivateUnlockKey,
@@ -425,15 +425,15 @@ mod tests {
             Call::WebhookTest,
             Call::WebhookRemove,
         ];
-        assert_eq!(of(|who| matches!(who, CallRule::Admin(_))), admins);
+        assert_eq!(calls_where(|rule| matches!(rule, CallRule::Admin(_))), admin_calls);
     }
 
     // Covers case 8 in docs/attacks.md.
     #[test]
     fn unauthenticated_callers_can_only_probe_and_request_certificates() {
-        let open = CALLS.iter().filter(|(call, ..)| may(Caller::Stranger, *call));
-        let open: Vec<_> = open.map(|(call, ..)| *call).collect();
-        assert_eq!(open, [Call::PeersProbe, Call::CaRoot, Call::CaIssue, Call::CaStatus]);
+        let public_calls = CALLS.iter().filter(|(call, ..)| may(Caller::Stranger, *call));
+        let public_calls: Vec<_> = public_calls.map(|(call, ..)| *call).collect();
+        assert_eq!(public_calls, [Call::PeersProbe, Call::CaRoot, Call::CaIssue, Call::CaStatus]);
         assert_eq!(Call::from_path("/coffer.v1.Secrets/Reveal"), None);
     }
 }

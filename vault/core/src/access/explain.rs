@@ -23,26 +23,26 @@ impl Policy {
     /// Returns every subject other than root that currently has a right.
     pub fn holders<'a>(
         &'a self,
-        need: &'a RequiredRight,
+        required: &'a RequiredRight,
         now: Timestamp,
     ) -> impl Iterator<Item = RightHolder> {
         let identities = self.identities().map(|identity| identity.name.clone());
         let groups = SubjectName::built_in().into_iter().chain(self.provider_groups().cloned());
         groups.chain(identities).filter_map(move |subject| {
             let rights = self.rights_of_subject(&subject, now);
-            if let Some(binding) = rights.binding_for(need).cloned() {
+            if let Some(binding) = rights.binding_for(required).cloned() {
                 return Some(RightHolder { subject, binding, is_by_use: false });
             }
-            let by_use = RequiredRight { verb: Verb::Use, ..need.clone() };
-            let binding = rights.binding_for(&by_use).filter(|_| need.verb == Verb::Read)?.clone();
+            let use_right = RequiredRight { verb: Verb::Use, ..required.clone() };
+            let binding = rights.binding_for(&use_right).filter(|_| required.verb == Verb::Read)?.clone();
             Some(RightHolder { subject, binding, is_by_use: true })
         })
     }
 
     /// Returns up to `limit` identities that could grant a right.
-    pub fn granters(&self, need: &RequiredRight, now: Timestamp, limit: usize) -> Vec<SubjectName> {
-        let names = if need.kind.has_names() { &need.name } else { "*" };
-        let to_grant = RequiredRight::new(Verb::Write, Kind::Access, names);
-        self.holders(&to_grant, now).map(|holder| holder.subject).take(limit).collect()
+    pub fn granters(&self, required: &RequiredRight, now: Timestamp, limit: usize) -> Vec<SubjectName> {
+        let names = if required.kind.has_names() { &required.name } else { "*" };
+        let grant_right = RequiredRight::new(Verb::Write, Kind::Access, names);
+        self.holders(&grant_right, now).map(|holder| holder.subject).take(limit).collect()
     }
 }

@@ -50,8 +50,8 @@ impl FetchedKeys {
     /// header. Keys that the issuer no longer lists are dropped.
     pub fn replace(&mut self, keys: KeySet, cache_control: &str, now_secs: u64) {
         let mut parts = cache_control.split(',');
-        let said = parts.find_map(|part| part.trim().strip_prefix("max-age=")?.parse().ok());
-        self.fresh_secs = said.unwrap_or(0).clamp(FRESH_SECS_MIN, FRESH_SECS_MAX);
+        let max_age = parts.find_map(|part| part.trim().strip_prefix("max-age=")?.parse().ok());
+        self.fresh_secs = max_age.unwrap_or(0).clamp(FRESH_SECS_MIN, FRESH_SECS_MAX);
         (self.keys, self.fetched_at_secs) = (Some(Arc::new(keys)), now_secs);
     }
 
@@ -71,11 +71,11 @@ impl FetchedKeys {
     pub fn try_begin_fetch(&mut self, now_secs: u64) -> bool {
         let pause_secs =
             self.usable(now_secs).map_or(FETCH_INTERVAL_SECS_WITHOUT_KEYS, |_| FETCH_INTERVAL_SECS);
-        let may = now_secs.abs_diff(self.asked_at_secs) >= pause_secs;
-        if may {
+        let is_allowed = now_secs.abs_diff(self.asked_at_secs) >= pause_secs;
+        if is_allowed {
             self.asked_at_secs = now_secs;
         }
-        may
+        is_allowed
     }
 }
 
@@ -92,12 +92,12 @@ pub enum AddressError {
 
 /// Returns the address if keys may be fetched from it.
 pub fn dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, AddressError> {
-    let is_in = |address, all: &[&str]| {
-        all.iter().any(|one| {
-            Network::parse(one).expect("the built-in networks are valid").contains(address)
+    let is_in = |address, networks: &[&str]| {
+        networks.iter().any(|network| {
+            Network::parse(network).expect("the built-in networks are valid").contains(address)
         })
     };
-    let meant = match address.to_canonical() {
+    let target = match address.to_canonical() {
         // A NAT64 address routes to the IPv4 address in its last four bytes.
         IpAddr::V6(outer) if is_in(address, &["64:ff9b::/96"]) => {
             let [.., a, b, c, d] = outer.octets();
@@ -105,8 +105,8 @@ pub fn dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, Address
         }
         plain @ (IpAddr::V4(_) | IpAddr::V6(_)) => plain,
     };
-    let is_private = is_in(meant, &PRIVATE) || meant.is_ipv6() && !is_in(meant, &["2000::/3"]);
-    if is_in(meant, &FORBIDDEN) {
+    let is_private = is_in(target, &PRIVATE) || target.is_ipv6() && !is_in(target, &["2000::/3"]);
+    if is_in(target, &FORBIDDEN) {
         Err(AddressError::Forbidden(address))
     } else if is_private && !allows_private {
         Err(AddressError::Private(address))
@@ -132,15 +132,15 @@ mod tests {
 
     #[test]
     fn keys_expire_a_day_after_their_clamped_max_age() {
-        for (said, secs) in [
+        for (cache_control, secs) in [
             ("", 300),
             ("max-age=1", 300),
             ("public, max-age=3600", 3_600),
             ("max-age=99999999", 86_400),
         ] {
-            let keys = fetched(said);
+            let keys = fetched(cache_control);
             let end = NOW + secs;
-            assert!(keys.is_fresh(end - 1) && !keys.is_fresh(end), "{said}");
+            assert!(keys.is_fresh(end - 1) && !keys.is_fresh(end), "{cache_control}");
             assert!(keys.usable(end + 86_399).is_some() && keys.usable(end + 86_400).is_none());
         }
     }
@@ -164,9 +164,9 @@ mod tests {
             ("::ffff:127.0.0.1 64:ff9b::a9fe:a9fe", [false, false]),
         ] {
             for address in addresses.split(' ') {
-                let found = [false, true]
+                let actual = [false, true]
                     .map(|private| dialable(address.parse().unwrap(), private).is_ok());
-                assert_eq!(found, expected, "{address}");
+                assert_eq!(actual, expected, "{address}");
             }
         }
     }

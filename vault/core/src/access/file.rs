@@ -87,58 +87,58 @@ impl PolicyFile {
         let mut bytes = 0_usize;
         for (line, text) in (1..).zip(text.split_inclusive('\n')) {
             bytes = bytes.saturating_add(text.len());
-            let read = if bytes > POLICY_FILE_BYTES_MAX {
+            let result = if bytes > POLICY_FILE_BYTES_MAX {
                 Err(format!(
                     "a policy file can be at most {POLICY_FILE_BYTES_MAX} bytes: split it by scope"
                 ))
             } else {
                 file.read_line(line, text)
             };
-            read.map_err(|text| LineError { line, text })?;
+            result.map_err(|text| LineError { line, text })?;
         }
         file.declare_named();
-        let wrong = file.facts.iter().filter_map(|(fact, said)| {
-            Some(LineError { line: said.line, text: file.conflict_of(fact)? })
+        let conflicts = file.facts.iter().filter_map(|(fact, declaration)| {
+            Some(LineError { line: declaration.line, text: file.conflict_of(fact)? })
         });
-        wrong.min_by_key(|error| error.line).map_or(Ok(()), Err).map(|()| file)
+        conflicts.min_by_key(|error| error.line).map_or(Ok(()), Err).map(|()| file)
     }
 
     fn read_line(&mut self, line: usize, text: &str) -> Result<(), String> {
-        let words = words::split(text, '\'', |one| one.is_ascii_whitespace());
+        let words = words::split(text, '\'', |c| c.is_ascii_whitespace());
         let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-        let lasting = Declaration { line, until: FOREVER };
+        let permanent = Declaration { line, until: FOREVER };
         match words.as_slice() {
             [] => Ok(()),
             [first, ..] if first.starts_with('#') => Ok(()),
             ["scope", names @ ..] if !names.is_empty() => {
                 names.iter().try_for_each(|names| self.widen(stringify_error(Names::parse(names))?))
             }
-            ["identity", name, end @ ..] => self.declare(
+            ["identity", name, expiry @ ..] => self.declare(
                 Fact::Identity(subject(name)?),
-                Declaration { line, until: parse_expiry(end)? },
+                Declaration { line, until: parse_expiry(expiry)? },
             ),
             ["group", group, members @ ..] => {
                 let group = subject(group)?;
                 for member in members {
                     self.declare(
                         Fact::Member { group: group.clone(), member: subject(member)? },
-                        lasting,
+                        permanent,
                     )?;
                 }
-                self.declare(Fact::Group(group), lasting)
+                self.declare(Fact::Group(group), permanent)
             }
-            ["grant", name, role, names, end @ ..] => {
+            ["grant", name, role, names, expiry @ ..] => {
                 let role = stringify_error(Role::parse(role))?;
                 let names = stringify_error(Names::parse(names))?;
                 self.declare(
                     Fact::Grant(subject(name)?, role, names),
-                    Declaration { line, until: parse_expiry(end)? },
+                    Declaration { line, until: parse_expiry(expiry)? },
                 )
             }
             ["login", name, "ssh", key] => {
                 let key = Fingerprint::parse(key)
                     .ok_or("expected SHA256:..., as printed by 'ssh-keygen -lf KEY.pub'")?;
-                self.declare(Fact::Login(subject(name)?, Login::SshKey(key)), lasting)
+                self.declare(Fact::Login(subject(name)?, Login::SshKey(key)), permanent)
             }
             ["login", name, "jwt", issuer, claims @ ..] => {
                 let login = JwtLogin::parse_claims(
@@ -147,7 +147,7 @@ impl PolicyFile {
                 );
                 self.declare(
                     Fact::Login(subject(name)?, Login::Jwt(stringify_error(login)?)),
-                    lasting,
+                    permanent,
                 )
             }
             ["login", name, "user", user] => {
@@ -185,28 +185,28 @@ impl PolicyFile {
         }
     }
 
-    fn declare(&mut self, fact: Fact, said: Declaration) -> Result<(), String> {
+    fn declare(&mut self, fact: Fact, declaration: Declaration) -> Result<(), String> {
         match self.facts.entry(fact) {
-            Entry::Occupied(earlier) if earlier.get().until != said.until => Err(format!(
+            Entry::Occupied(earlier) if earlier.get().until != declaration.until => Err(format!(
                 "this repeats line {} with a different expiry: remove one of them",
                 earlier.get().line
             )),
             entry @ (Entry::Occupied(_) | Entry::Vacant(_)) => {
-                entry.or_insert(said);
+                entry.or_insert(declaration);
                 Ok(())
             }
         }
     }
 
     fn declare_named(&mut self) {
-        let named = self.facts.iter().filter_map(|(fact, said)| match fact {
+        let mentioned = self.facts.iter().filter_map(|(fact, declaration)| match fact {
             Fact::Member { member: name, .. } | Fact::Login(name, _) => {
-                Some((name.clone(), said.line))
+                Some((name.clone(), declaration.line))
             }
             Fact::Identity(_) | Fact::Group(_) | Fact::Grant(..) => None,
         });
         let users = self.users.iter().map(|user| (user.name.clone(), user.line));
-        for (name, line) in named.chain(users).collect::<Vec<_>>() {
+        for (name, line) in mentioned.chain(users).collect::<Vec<_>>() {
             self.facts.entry(Fact::Identity(name)).or_insert(Declaration { line, until: FOREVER });
         }
     }
@@ -234,11 +234,11 @@ impl PolicyFile {
     /// Returns an error message if a subject is not declared in the file. Without this check, a
     /// misspelled name would have no rights and would pass every `cannot` test.
     fn unknown(&self, name: &SubjectName) -> Option<String> {
-        let has = |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
+        let is_declared = |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
         let is_known = !self.scope.is_empty()
             || name.has_members_elsewhere()
-            || has(Fact::Identity)
-            || has(Fact::Group);
+            || is_declared(Fact::Identity)
+            || is_declared(Fact::Group);
         (!is_known).then(|| format!("the file has no identity or group {name}: add 'identity {name}', or add a scope if the file covers only some names"))
     }
 
@@ -250,7 +250,7 @@ impl PolicyFile {
     /// Returns the number of the first line that declares a fact. This is used to reject test files
     /// that contain anything other than `can` and `cannot` lines.
     pub fn first_fact_line(&self) -> Option<usize> {
-        self.facts.values().map(|said| said.line).min()
+        self.facts.values().map(|declaration| declaration.line).min()
     }
 
     /// Returns the number of `can` and `cannot` lines.
@@ -303,16 +303,16 @@ impl Claim {
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
         let Self { can, subject, verb, kind, names, .. } = self;
         let rights = policy.rights_of_subject(subject, now);
-        let need = |names: &Names| RequiredRight::new(*verb, *kind, names.as_str());
+        let right_over = |names: &Names| RequiredRight::new(*verb, *kind, names.as_str());
         if *can {
-            let is_missing = rights.binding_for(&need(names)).is_none();
+            let is_missing = rights.binding_for(&right_over(names)).is_none();
             return is_missing
-                .then(|| format!("{subject} cannot {}: no grant allows it", need(names)));
+                .then(|| format!("{subject} cannot {}: no grant allows it", right_over(names)));
         }
         let narrower =
-            rights.bindings().map(|one| &one.names).filter(|own| names.covers(own.as_str()));
-        [names].into_iter().chain(narrower).map(need).find_map(|need| {
-            Some(format!("{subject} can {need}: allowed by 'grant {}'", rights.binding_for(&need)?))
+            rights.bindings().map(|binding| &binding.names).filter(|bound| names.covers(bound.as_str()));
+        [names].into_iter().chain(narrower).map(right_over).find_map(|right| {
+            Some(format!("{subject} can {right}: allowed by 'grant {}'", rights.binding_for(&right)?))
         })
     }
 }
@@ -328,7 +328,7 @@ fn subject(text: &str) -> Result<SubjectName, String> {
 fn parse_expiry(words: &[&str]) -> Result<Timestamp, String> {
     let until = match words {
         [] => Some(FOREVER),
-        ["until", moment] => Timestamp::parse(moment),
+        ["until", time] => Timestamp::parse(time),
         _ => None,
     };
     let text = "expected the end of the line, 'until 2027-06-30' or 'until 2027-06-30T18:00:00Z' (comments must be on their own lines)";

@@ -24,10 +24,10 @@ impl Policy {
         let groups = SubjectName::built_in().into_iter().chain(self.provider_groups().cloned());
         for subject in groups.chain(self.identities().map(|identity| identity.name.clone())) {
             let identity = self.identity(subject.as_str());
-            let expiry = |all: &BTreeMap<(&SubjectName, Verb), Timestamp>, verb| {
-                let names = identity.into_iter().flat_map(|one| &one.groups).chain([&subject]);
-                let last = names.filter_map(|name| all.get(&(name, verb)).copied()).max();
-                last.unwrap_or(now).min(identity.map_or(FOREVER, |one| one.until)).max(now)
+            let expiry = |expiries: &BTreeMap<(&SubjectName, Verb), Timestamp>, verb| {
+                let names = identity.into_iter().flat_map(|identity| &identity.groups).chain([&subject]);
+                let last = names.filter_map(|name| expiries.get(&(name, verb)).copied()).max();
+                last.unwrap_or(now).min(identity.map_or(FOREVER, |identity| identity.until)).max(now)
             };
             let is_gained = |verb: &Verb| expiry(&after, *verb) > expiry(&before, *verb);
             let verbs: Vec<_> = Verb::ALL.iter().copied().filter(is_gained).collect();
@@ -40,13 +40,13 @@ impl Policy {
 
     /// Returns the time until which each subject's own bindings allow each verb on a secret.
     fn expiries(&self, name: &SecretName) -> BTreeMap<(&SubjectName, Verb), Timestamp> {
-        let mut all = BTreeMap::new();
+        let mut expiries = BTreeMap::new();
         for binding in self.bindings().filter(|binding| binding.names.covers(name.as_str())) {
             for verb in Verb::ALL.iter().filter(|verb| binding.role.has(**verb, Kind::Secret)) {
-                let until = all.entry((&binding.subject, *verb)).or_insert(binding.until);
+                let until = expiries.entry((&binding.subject, *verb)).or_insert(binding.until);
                 *until = binding.until.max(*until);
             }
         }
-        all
+        expiries
     }
 }

@@ -148,8 +148,8 @@ pub enum SessionOrigin {
 
 impl Session {
     /// Creates a session without any groups from an OIDC provider.
-    pub fn new(key: KeyDigest, by: SessionOrigin, until: Timestamp) -> Self {
-        Self { key, by, until, groups: Vec::new(), lease: None }
+    pub fn new(key: KeyDigest, origin: SessionOrigin, until: Timestamp) -> Self {
+        Self { key, by: origin, until, groups: Vec::new(), lease: None }
     }
 }
 
@@ -157,7 +157,7 @@ impl SessionOrigin {
     pub(super) fn is(&self, login: &Login) -> bool {
         match self {
             Self::SshKey(key) => *login == Login::SshKey(*key),
-            Self::Jwt(own) => matches!(login, Login::Jwt(other) if other == own),
+            Self::Jwt(used) => matches!(login, Login::Jwt(other) if other == used),
             Self::Token(_) => false,
         }
     }

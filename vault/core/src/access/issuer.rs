@@ -121,13 +121,13 @@ impl Issuer {
                 && text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())
         };
         if self.audiences.len() > AUDIENCES_MAX
-            || self.audiences.iter().any(|one| one.is_empty() || !is_plain(one))
+            || self.audiences.iter().any(|audience| audience.is_empty() || !is_plain(audience))
         {
             return Err(RefusalKind::Invalid.because(format!(
                 "an issuer can have at most {AUDIENCES_MAX} audiences, each with 1 to {ISSUER_FIELD_BYTES_MAX} ASCII characters"
             )));
         }
-        let wrong = match &self.client {
+        let problem = match &self.client {
             _ if self.url.as_str().contains('?') => "an issuer URL must not have a query string",
             None if self.kind != IssuerKind::Oidc => return Ok(()),
             Some(_) if self.kind != IssuerKind::Oidc => "--client-id applies only to oidc issuers",
@@ -140,7 +140,7 @@ impl Issuer {
             }
             None | Some(_) => "an oidc issuer needs --client-id",
         };
-        Err(RefusalKind::Invalid.because(wrong))
+        Err(RefusalKind::Invalid.because(problem))
     }
 }
 

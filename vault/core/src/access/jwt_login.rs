@@ -70,11 +70,11 @@ impl JwtLogin {
         issuer: IssuerName,
         words: impl Iterator<Item = &'a str>,
     ) -> Result<Self, JwtLoginError> {
-        let claim = |word: &str| {
+        let parse_claim = |word: &str| {
             let (name, value) = word.split_once('=')?;
             Some((percent_decoded(name)?, percent_decoded(value)?))
         };
-        let claims = words.take(LOGIN_CLAIMS_MAX.saturating_add(1)).map(claim);
+        let claims = words.take(LOGIN_CLAIMS_MAX.saturating_add(1)).map(parse_claim);
         Self::new(issuer, claims.collect::<Option<_>>().ok_or(JwtLoginError::Claim)?)
     }
 
@@ -86,17 +86,17 @@ impl JwtLogin {
     fn new(issuer: IssuerName, mut claims: Vec<(String, String)>) -> Result<Self, JwtLoginError> {
         let rank = |name: &str| ID_CLAIMS.iter().position(|id| *id == name).unwrap_or(usize::MAX);
         claims.sort_by_key(|(name, _)| (rank(name), name.clone()));
-        let has = |wanted: &&str| claims.iter().any(|(name, _)| name == wanted);
-        let fits = |text: &String| (1..=CLAIM_BYTES_MAX).contains(&text.len());
-        if claims.len() > LOGIN_CLAIMS_MAX || !claims.is_sorted_by(|one, next| one.0 != next.0) {
+        let has_claim = |claim: &&str| claims.iter().any(|(name, _)| name == claim);
+        let is_valid = |text: &String| (1..=CLAIM_BYTES_MAX).contains(&text.len());
+        if claims.len() > LOGIN_CLAIMS_MAX || !claims.is_sorted_by(|previous, next| previous.0 != next.0) {
             Err(JwtLoginError::Count)
-        } else if !claims.iter().all(|(name, value)| fits(name) && fits(value)) {
+        } else if !claims.iter().all(|(name, value)| is_valid(name) && is_valid(value)) {
             Err(JwtLoginError::Claim)
         } else if claims.iter().any(|(_, value)| value.contains('*')) {
             Err(JwtLoginError::Pattern)
-        } else if let Some(own) = RESERVED_CLAIMS.into_iter().find(has) {
-            Err(JwtLoginError::Reserved(own))
-        } else if !ID_CLAIMS.iter().any(has) {
+        } else if let Some(reserved) = RESERVED_CLAIMS.into_iter().find(has_claim) {
+            Err(JwtLoginError::Reserved(reserved))
+        } else if !ID_CLAIMS.iter().any(has_claim) {
             Err(JwtLoginError::NoId)
         } else {
             Ok(Self { issuer, claims: claims.into() })
@@ -109,25 +109,25 @@ impl JwtLogin {
     }
 
     /// Returns the required value of a claim, if the login specifies one.
-    pub fn claim(&self, wanted: &str) -> Option<&str> {
-        self.claims.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    pub fn claim(&self, claim: &str) -> Option<&str> {
+        self.claims.iter().find(|(name, _)| name == claim).map(|(_, value)| value.as_str())
     }
 
     /// Returns whether a token has all the required claim values.
     pub fn is_met_by(&self, claims: &Claims<'_>) -> bool {
         self.claims
             .iter()
-            .all(|(name, value)| claims.text(name).is_some_and(|said| said == **value))
+            .all(|(name, value)| claims.text(name).is_some_and(|actual| actual == **value))
     }
 
     /// Returns one search key for each ID claim in a token. Each key is the lower bound of a range
     /// scan: all logins that specify that ID claim sort directly after it.
     pub(super) fn lower_bounds(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
-        let least = |name: &str| {
+        let lower_bound = |name: &str| {
             let claim = (name.to_owned(), claims.text(name)?.into_owned());
             Some(Self { issuer: issuer.clone(), claims: [claim].into() })
         };
-        ID_CLAIMS.into_iter().filter_map(least).collect()
+        ID_CLAIMS.into_iter().filter_map(lower_bound).collect()
     }
 
     pub(super) fn has_id_of(&self, other: &Self) -> bool {
@@ -138,8 +138,8 @@ impl JwtLogin {
     /// rules depend on the kind of issuer.
     pub(super) fn require_safe(&self, kind: IssuerKind) -> Result<(), AccessRefusal> {
         let rules = self.rules(kind).into_iter();
-        let broken = rules.filter(|(holds, _)| !holds).map(|(_, why)| why).next();
-        broken.map_or(Ok(()), |why| Err(RefusalKind::Invalid.because(why)))
+        let violation = rules.filter(|(is_met, _)| !is_met).map(|(_, reason)| reason).next();
+        violation.map_or(Ok(()), |reason| Err(RefusalKind::Invalid.because(reason)))
     }
 
     fn rules(&self, kind: IssuerKind) -> Vec<(bool, &'static str)> {
@@ -249,12 +249,12 @@ mod tests {
 
     #[test]
     fn login_text_is_canonical_and_round_trips() {
-        for (typed, shown) in [
+        for (input, canonical) in [
             ("jwt GitHub  ref=a=b repository_id=1 a=B", "jwt github repository_id=1 a=B ref=a=b"),
             ("jwt k a%3db=%23%20%25 sub=\u{e4}'", "jwt k sub=%C3%A4%27 a%3Db=%23%20%25"),
         ] {
-            let login = JwtLogin::parse(typed).unwrap();
-            assert_eq!((login.to_string().as_str(), JwtLogin::parse(shown)), (shown, Ok(login)));
+            let login = JwtLogin::parse(input).unwrap();
+            assert_eq!((login.to_string().as_str(), JwtLogin::parse(canonical)), (canonical, Ok(login)));
         }
     }
 

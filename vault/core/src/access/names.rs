@@ -31,27 +31,27 @@ impl Names {
         let is_name = |text: &str| SecretName::parse(text).is_ok();
         let is_path = text.contains('/');
         let separators: &[char] = if is_path { &['/'] } else { &['-', '_', '.'] };
-        let fits = match text.strip_suffix('*') {
+        let is_valid = match text.strip_suffix('*') {
             Some("") => true,
             Some(prefix) => prefix.ends_with(separators) && is_name(&format!("{prefix}a")),
             None => is_name(text),
         };
-        if !fits {
+        if !is_valid {
             return Err(NamesError);
         }
         Ok(Self(if is_path { text.into() } else { text.to_ascii_lowercase().into() }))
     }
 
     /// Returns the patterns that no other pattern covers, sorted and without duplicates.
-    pub(crate) fn widest(all: impl Iterator<Item = Self>) -> Vec<Self> {
-        let mut all: Vec<_> = all.collect();
+    pub(crate) fn widest(patterns: impl Iterator<Item = Self>) -> Vec<Self> {
+        let mut patterns: Vec<_> = patterns.collect();
         // After sorting, each pattern directly precedes the ones it covers. The order is that of
         // `Folded`.
-        all.sort_by(|one, other| {
-            (one.is_path(), one.prefix()).cmp(&(other.is_path(), other.prefix()))
+        patterns.sort_by(|a, b| {
+            (a.is_path(), a.prefix()).cmp(&(b.is_path(), b.prefix()))
         });
-        all.dedup_by(|next, kept| kept.covers(next.as_str()));
-        all
+        patterns.dedup_by(|next, previous| previous.covers(next.as_str()));
+        patterns
     }
 
     /// Returns whether this pattern matches every name.
@@ -72,22 +72,22 @@ impl Names {
     /// Returns whether this pattern matches a name. Case matters only in paths. If `other` is
     /// itself a pattern, returns whether all of its names match.
     pub fn covers(&self, other: &str) -> bool {
-        let (compared, own) = match self.0.strip_suffix('*') {
+        let (compared, pattern) = match self.0.strip_suffix('*') {
             Some("") => return true,
             Some(prefix) => (other.get(..prefix.len()), prefix),
             None => (Some(other), &*self.0),
         };
         #[cfg(debug_assertions)]
         if crate::planted::on(crate::planted::Bug::CaseFoldingSkipped) {
-            return compared == Some(own);
+            return compared == Some(pattern);
         }
         // Compare from the end to find a mismatch sooner, because a caller's names tend to share a
         // prefix.
-        let is_same = |(one, own): (u8, u8)| one == own || one.to_ascii_lowercase() == own;
+        let is_same = |(name_byte, pattern_byte): (u8, u8)| name_byte == pattern_byte || name_byte.to_ascii_lowercase() == pattern_byte;
         compared.is_some_and(|compared| {
-            compared.len() == own.len()
-                && compared.bytes().zip(own.bytes()).rev().all(is_same)
-                && (!other.contains('/') || self.is_path() && compared == own)
+            compared.len() == pattern.len()
+                && compared.bytes().zip(pattern.bytes()).rev().all(is_same)
+                && (!other.contains('/') || self.is_path() && compared == pattern)
         })
     }
 
@@ -126,11 +126,11 @@ impl SubjectName {
         if let Some((issuer, group)) = text.split_once(':').filter(|_| name != SOCKET_GROUP) {
             let issuer = IssuerName::parse(issuer).map_err(|_| SubjectNameError)?;
             let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"*#'\"".contains(&byte);
-            let fits = (1..=CLAIM_BYTES_MAX).contains(&group.len()) && group.bytes().all(is_plain);
-            return fits.then(|| Self(format!("{issuer}:{group}").into())).ok_or(SubjectNameError);
+            let is_valid = (1..=CLAIM_BYTES_MAX).contains(&group.len()) && group.bytes().all(is_plain);
+            return is_valid.then(|| Self(format!("{issuer}:{group}").into())).ok_or(SubjectNameError);
         }
-        let fits = name == SOCKET_GROUP || name != "root" && SecretName::parse_plain(&name).is_ok();
-        if fits { Ok(Self(name.into())) } else { Err(SubjectNameError) }
+        let is_valid = name == SOCKET_GROUP || name != "root" && SecretName::parse_plain(&name).is_ok();
+        if is_valid { Ok(Self(name.into())) } else { Err(SubjectNameError) }
     }
 
     /// Generates an identity name such as `corp.alice.k3x9w2` for a person who gains access through
@@ -140,8 +140,8 @@ impl SubjectName {
         let user = hint.split('@').next().unwrap_or_default().to_ascii_lowercase();
         let user: String = user.chars().filter(char::is_ascii_alphanumeric).take(24).collect();
         let user = if user.is_empty() { "user" } else { &user };
-        let end: String = id.as_str().chars().rev().take(6).collect();
-        Self(format!("{issuer}.{user}.{end}").into())
+        let suffix: String = id.as_str().chars().rev().take(6).collect();
+        Self(format!("{issuer}.{user}.{suffix}").into())
     }
 
     /// Returns the provider's name, if this is an OIDC provider's group.
@@ -187,8 +187,8 @@ impl IssuerName {
     pub fn parse(text: &str) -> Result<Self, IssuerNameError> {
         let name = text.to_ascii_lowercase();
         let is_short = name.len() <= ISSUER_NAME_BYTES_MAX;
-        let fits = is_short && name != "local" && SecretName::parse_plain(&name).is_ok();
-        if fits { Ok(Self(name.into())) } else { Err(IssuerNameError) }
+        let is_valid = is_short && name != "local" && SecretName::parse_plain(&name).is_ok();
+        if is_valid { Ok(Self(name.into())) } else { Err(IssuerNameError) }
     }
 
     /// Returns the name as a string.
@@ -227,13 +227,13 @@ mod tests {
 
     #[test]
     fn wildcard_must_follow_a_separator() {
-        for good in ["*", "shop", "Shop-*", "shop_*", "a.b.*", "a--*"] {
-            assert_eq!(Names::parse(good).unwrap().as_str(), good.to_lowercase());
+        for valid in ["*", "shop", "Shop-*", "shop_*", "a.b.*", "a--*"] {
+            assert_eq!(Names::parse(valid).unwrap().as_str(), valid.to_lowercase());
         }
-        for wrong in
+        for invalid in
             ["", "shop*", "*-db", "a-*-b", "**", "a-**", "-*", "a?", "{{a}}-*", "a-", "\u{212a}"]
         {
-            assert_eq!(Names::parse(wrong), Err(NamesError), "{wrong:?}");
+            assert_eq!(Names::parse(invalid), Err(NamesError), "{invalid:?}");
         }
     }
 
@@ -248,11 +248,11 @@ mod tests {
             assert!(names.covers(inside) && Names::all().covers(inside), "{pattern}");
             assert!(!outside.iter().any(|name| names.covers(name)), "{pattern}");
         }
-        for wrong in ["/*", "a/", "a/b*", "a/b-*", "a/*/b", "a/../*", "coffer/*", "coffer/a"] {
-            assert_eq!(Names::parse(wrong), Err(NamesError), "{wrong}");
+        for invalid in ["/*", "a/", "a/b*", "a/b-*", "a/*/b", "a/../*", "coffer/*", "coffer/a"] {
+            assert_eq!(Names::parse(invalid), Err(NamesError), "{invalid}");
         }
-        let all = ["a-b/c", "a-c", "a-b/*", "a-*", "b"].map(|text| Names::parse(text).unwrap());
-        let widest = Names::widest(all.into_iter());
+        let patterns = ["a-b/c", "a-c", "a-b/*", "a-*", "b"].map(|text| Names::parse(text).unwrap());
+        let widest = Names::widest(patterns.into_iter());
         assert!(widest.iter().map(Names::as_str).eq(["a-*", "b", "a-b/*"]));
         assert!(SubjectName::parse("a/b").is_err() && IssuerName::parse("a/b").is_err());
     }
@@ -261,8 +261,8 @@ mod tests {
     fn subject_names_fold_case_and_reject_root_and_patterns() {
         assert_eq!(SubjectName::parse("Alice"), SubjectName::parse("alice"));
         assert!(SubjectName::parse("TLS-CA").unwrap().is_built_in());
-        for wrong in ["root", "ROOT", "*", "a-*", "local:other", "root@host", "\u{212a}im", ""] {
-            assert_eq!(SubjectName::parse(wrong), Err(SubjectNameError), "{wrong:?}");
+        for invalid in ["root", "ROOT", "*", "a-*", "local:other", "root@host", "\u{212a}im", ""] {
+            assert_eq!(SubjectName::parse(invalid), Err(SubjectNameError), "{invalid:?}");
         }
     }
 
@@ -271,8 +271,8 @@ mod tests {
         let group = SubjectName::parse("Corp:/Shop/Ops:1").unwrap();
         assert_eq!((group.as_str(), group.issuer()), ("corp:/Shop/Ops:1", Some("corp")));
         assert_eq!(SubjectName::parse(SOCKET_GROUP).unwrap().issuer(), None);
-        for wrong in ["corp:", ":ops", "corp:*", "corp:a b", "corp:\u{212a}"] {
-            assert_eq!(SubjectName::parse(wrong), Err(SubjectNameError), "{wrong:?}");
+        for invalid in ["corp:", ":ops", "corp:*", "corp:a b", "corp:\u{212a}"] {
+            assert_eq!(SubjectName::parse(invalid), Err(SubjectNameError), "{invalid:?}");
         }
     }
 
@@ -283,15 +283,15 @@ mod tests {
         for length in 0..5 {
             let longest = texts.iter().filter(|text| text.len() == length);
             let longer =
-                longest.flat_map(|text| "ab-/*".chars().map(move |one| format!("{text}{one}")));
+                longest.flat_map(|text| "ab-/*".chars().map(move |c| format!("{text}{c}")));
             texts.extend(longer.collect::<Vec<_>>());
         }
         let names: Vec<_> = texts.iter().filter(|text| SecretName::parse(text).is_ok()).collect();
         let short = texts.iter().filter(|text| text.len() <= 4);
         let patterns: Vec<_> = short.filter_map(|text| Names::parse(text).ok()).collect();
         for (wide, narrow) in patterns.iter().flat_map(|p| patterns.iter().map(move |q| (p, q))) {
-            let reaches = names.iter().all(|name| !narrow.covers(name) || wide.covers(name));
-            assert_eq!(wide.covers(narrow.as_str()), reaches, "{wide} {narrow}");
+            let is_superset = names.iter().all(|name| !narrow.covers(name) || wide.covers(name));
+            assert_eq!(wide.covers(narrow.as_str()), is_superset, "{wide} {narrow}");
         }
     }
 }

@@ -113,14 +113,14 @@ impl Policy {
 
     /// Returns the number of unexpired sessions that an identity has.
     pub fn sessions_of(&self, identity: &Identity, now: Timestamp) -> usize {
-        let own = identity.sessions.iter().filter(|session| now < session.until).count();
-        let others = self.programs.keys_of(&identity.name).filter_map(|key| self.authenticate(key));
-        own.saturating_add(others.filter(|(_, session)| now < session.until).count())
+        let personal = identity.sessions.iter().filter(|session| now < session.until).count();
+        let programs = self.programs.keys_of(&identity.name).filter_map(|key| self.authenticate(key));
+        personal.saturating_add(programs.filter(|(_, session)| now < session.until).count())
     }
 
     /// Returns all program sessions, each with its identity.
     pub fn program_sessions(&self) -> impl Iterator<Item = (&Arc<Identity>, &Session)> {
-        self.programs.all().filter_map(|(name, one)| Some((self.identities.get(name)?, one)))
+        self.programs.all().filter_map(|(name, session)| Some((self.identities.get(name)?, session)))
     }
 
     /// Adds a program session.
@@ -128,16 +128,16 @@ impl Policy {
         self.programs.insert(identity, session);
     }
 
-    /// Returns the logins that specify the same ID claim as the search key `least`, each with the
+    /// Returns the logins that specify the same ID claim as the search key `lower_bound`, each with the
     /// identity that owns it.
     pub(super) fn logins_with_id_of<'a>(
         &'a self,
-        least: &'a JwtLogin,
+        lower_bound: &'a JwtLogin,
     ) -> impl Iterator<Item = (&'a JwtLogin, &'a SubjectName)> {
-        let following = self.credentials.range(Credential::Login(Login::Jwt(least.clone()))..);
+        let following = self.credentials.range(Credential::Login(Login::Jwt(lower_bound.clone()))..);
         following.map_while(|(credential, identity)| {
             let Credential::Login(Login::Jwt(login)) = credential else { return None };
-            login.has_id_of(least).then_some((login, &identity.name))
+            login.has_id_of(lower_bound).then_some((login, &identity.name))
         })
     }
 
@@ -204,17 +204,17 @@ impl Policy {
 
     /// Returns the identities that this subject's bindings apply to.
     pub fn members<'a>(&'a self, name: &'a SubjectName) -> impl Iterator<Item = &'a Arc<Identity>> {
-        self.identities().filter(move |one| one.name == *name || one.groups.contains(name))
+        self.identities().filter(move |identity| identity.name == *name || identity.groups.contains(name))
     }
 
     /// Returns all bindings, including expired ones, ordered by subject.
     pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
-        self.bindings.values().flat_map(|own| own.iter())
+        self.bindings.values().flat_map(|bindings| bindings.iter())
     }
 
     /// Returns a subject's direct bindings, excluding those of its groups.
     pub fn bindings_of(&self, subject: &str) -> &[Binding] {
-        self.bindings.get(subject).map_or(&[], |own| own)
+        self.bindings.get(subject).map_or(&[], |bindings| bindings)
     }
 
     pub(super) fn shared_bindings_of(&self, subject: &str) -> Option<Arc<[Binding]>> {
@@ -233,9 +233,9 @@ impl Policy {
     pub fn put_binding(&mut self, binding: Binding) {
         let subject = binding.subject.clone();
         let others = self.bindings_of(subject.as_str()).iter().filter(|other| !other.is(&binding));
-        let mut all: Vec<_> = others.cloned().collect();
-        all.push(binding);
-        self.set_bindings(&subject, all);
+        let mut bindings: Vec<_> = others.cloned().collect();
+        bindings.push(binding);
+        self.set_bindings(&subject, bindings);
     }
 
     pub(crate) fn retain_bindings(
@@ -243,15 +243,15 @@ impl Policy {
         subject: &SubjectName,
         keep: impl Fn(&Binding) -> bool,
     ) {
-        let kept = self.bindings_of(subject.as_str()).iter().filter(|one| keep(one)).cloned();
-        self.set_bindings(subject, kept.collect());
+        let retained = self.bindings_of(subject.as_str()).iter().filter(|binding| keep(binding)).cloned();
+        self.set_bindings(subject, retained.collect());
     }
 
-    fn set_bindings(&mut self, subject: &SubjectName, all: Vec<Binding>) {
-        let before = self.bindings.remove(subject).map_or(0, |before| before.len());
-        self.binding_count = self.binding_count.saturating_sub(before).saturating_add(all.len());
-        if !all.is_empty() {
-            self.bindings.insert(subject.clone(), all.into());
+    fn set_bindings(&mut self, subject: &SubjectName, bindings: Vec<Binding>) {
+        let old_count = self.bindings.remove(subject).map_or(0, |old| old.len());
+        self.binding_count = self.binding_count.saturating_sub(old_count).saturating_add(bindings.len());
+        if !bindings.is_empty() {
+            self.bindings.insert(subject.clone(), bindings.into());
         }
     }
 
@@ -268,7 +268,7 @@ impl Policy {
     pub fn put_identity(&mut self, identity: Identity) {
         self.remove_identity(&identity.name);
         let identity = Arc::new(identity);
-        self.credentials.extend(credentials_of(&identity).map(|one| (one, Arc::clone(&identity))));
+        self.credentials.extend(credentials_of(&identity).map(|credential| (credential, Arc::clone(&identity))));
         self.session_count = self.session_count.saturating_add(identity.sessions.len());
         self.identities.insert(identity.name.clone(), identity);
     }
@@ -329,11 +329,11 @@ impl Policy {
     /// Applies `change` to each identity that matches the predicate.
     pub(super) fn change_identities(
         &mut self,
-        is_meant: impl Fn(&Identity) -> bool,
+        predicate: impl Fn(&Identity) -> bool,
         change: impl Fn(&mut Identity),
     ) {
-        let meant = self.identities().filter(|one| is_meant(one)).map(|one| Identity::clone(one));
-        for mut identity in meant.collect::<Vec<_>>() {
+        let matching = self.identities().filter(|identity| predicate(identity)).map(|identity| Identity::clone(identity));
+        for mut identity in matching.collect::<Vec<_>>() {
             change(&mut identity);
             self.put_identity(identity);
         }
@@ -347,5 +347,5 @@ fn credentials_of(identity: &Identity) -> impl Iterator<Item = Credential> {
     logins
         .chain(tokens)
         .chain(sessions)
-        .chain(identity.invitation.map(|one| Credential::Invitation(one.code)))
+        .chain(identity.invitation.map(|invitation| Credential::Invitation(invitation.code)))
 }

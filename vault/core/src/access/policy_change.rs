@@ -131,60 +131,60 @@ impl Policy {
     /// Any change that lets someone act as a subject counts as granting all of that subject's
     /// bindings.
     pub fn needs(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
-        let everybody = RequiredRight::of_all(Verb::Write, Kind::Access);
-        let lasting =
+        let manage_all = RequiredRight::of_all(Verb::Write, Kind::Access);
+        let manage_until =
             |until| RequiredRight { until, ..RequiredRight::of_all(Verb::Write, Kind::Access) };
-        let all_of = |subject: &SubjectName| {
+        let grants_of = |subject: &SubjectName| {
             let bindings = self.bindings_of(subject.as_str()).iter();
-            bindings.filter(|one| now < one.until).map(RequiredRight::to_grant)
+            bindings.filter(|binding| now < binding.until).map(RequiredRight::to_grant)
         };
         match step {
             PolicyChange::Grant(binding) => {
-                let room = everybody.to("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
+                let reserved_slot = manage_all.to("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
                 let is_full = self.is_nearly_full(binding, now);
                 // Granting a role to an OIDC provider's group also lets its members log in, so it
                 // requires an admin over `*`.
-                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
+                let provider_login = binding.subject.issuer().map(|_| manage_until(binding.until).to("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
                 [RequiredRight::to_grant(binding)]
                     .into_iter()
-                    .chain(is_full.then_some(room))
-                    .chain(admits)
+                    .chain(is_full.then_some(reserved_slot))
+                    .chain(provider_login)
                     .collect()
             }
             PolicyChange::Revoke(binding) => {
                 vec![RequiredRight::new(Verb::Write, Kind::Access, binding.names.as_str())]
             }
             PolicyChange::Identity(change) => {
-                let known = self.identity(change.name.as_str());
+                let existing = self.identity(change.name.as_str());
                 let is_longer =
-                    change.until.zip(known).is_some_and(|(until, one)| until > one.until);
-                let opens = change.invite.is_some()
+                    change.until.zip(existing).is_some_and(|(until, identity)| until > identity.until);
+                let enables_login = change.invite.is_some()
                     || change.add_login.is_some()
                     || change.add_token.is_some()
                     || change.is_suspended == Some(false)
                     || is_longer;
                 let subjects =
-                    known.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
-                let given = subjects.filter(|_| opens).flat_map(all_of);
+                    existing.iter().flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
+                let delegated = subjects.filter(|_| enables_login).flat_map(grants_of);
                 // The caller must remain an admin for the token's whole lifetime, because tokens do
                 // not appear in policy files and gain any rights that their identity is granted
                 // later.
-                let token = change.add_token.iter().map(|token| lasting(token.until));
-                let given =
-                    given.chain(change.grant.iter().map(RequiredRight::to_grant)).chain(token);
-                [everybody].into_iter().chain(given).collect()
+                let token = change.add_token.iter().map(|token| manage_until(token.until));
+                let delegated =
+                    delegated.chain(change.grant.iter().map(RequiredRight::to_grant)).chain(token);
+                [manage_all].into_iter().chain(delegated).collect()
             }
             PolicyChange::Group { name, add, .. } => {
-                [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
+                [manage_all].into_iter().chain(grants_of(name).filter(|_| !add.is_empty())).collect()
             }
-            PolicyChange::Remove(_) => vec![everybody],
+            PolicyChange::Remove(_) => vec![manage_all],
             // Require an admin role that never expires, because anyone who controls an issuer's
             // keys can log in as any of its current or future users.
             PolicyChange::SetIssuer(_) => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), lasting(FOREVER)]
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), manage_until(FOREVER)]
             }
             PolicyChange::RemoveIssuer { .. } => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), everybody]
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), manage_all]
             }
             PolicyChange::Request(step) => self.needs_of_request(step, now),
             PolicyChange::Apply(batch) => self.needs_of_batch(batch, now),
@@ -201,9 +201,9 @@ impl Policy {
     /// for root and admins over `*`, so that a team's admin cannot use up all bindings.
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
-        let is_other = |one: &&Binding| now < one.until && !one.is(binding);
-        let own = self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
-        is_near(own, SUBJECT_BINDINGS_MAX)
+        let is_other = |other: &&Binding| now < other.until && !other.is(binding);
+        let subject_count = self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
+        is_near(subject_count, SUBJECT_BINDINGS_MAX)
             || is_near(self.binding_count(), BINDINGS_MAX)
                 && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
     }
@@ -220,7 +220,7 @@ impl Policy {
             PolicyChange::Remove(name) => next.remove(name)?,
             PolicyChange::Request(step) => next.change_request(step, now)?,
             PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
-            PolicyChange::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
+            PolicyChange::Login { session, by: fingerprint, code } => next.log_in(*session, *fingerprint, *code, now)?,
             PolicyChange::Session(change) => next.change_session(*change, now)?,
             PolicyChange::Logout(key) => next.log_out(key, now)?,
             PolicyChange::SetIssuer(issuer) => next.set_issuer(issuer)?,
@@ -242,14 +242,14 @@ impl Policy {
         let dropped_by = self.dropped_by(now, count, SUBJECT_BINDINGS_MAX);
         self.retain_bindings(subject, |other| dropped_by < other.until && !other.is(binding));
         if self.binding_count() >= BINDINGS_MAX {
-            let ended =
-                self.bindings().filter(|one| one.until <= now).map(|one| one.subject.clone());
-            for subject in ended.collect::<Vec<_>>() {
-                self.retain_bindings(&subject, |one| now < one.until);
+            let expired =
+                self.bindings().filter(|binding| binding.until <= now).map(|binding| binding.subject.clone());
+            for subject in expired.collect::<Vec<_>>() {
+                self.retain_bindings(&subject, |binding| now < binding.until);
             }
         }
-        let own = self.bindings_of(subject.as_str()).len();
-        AccessRefusal::require_room(own, SUBJECT_BINDINGS_MAX, "bindings per identity or group")?;
+        let subject_count = self.bindings_of(subject.as_str()).len();
+        AccessRefusal::require_room(subject_count, SUBJECT_BINDINGS_MAX, "bindings per identity or group")?;
         AccessRefusal::require_room(self.binding_count(), BINDINGS_MAX, "bindings")?;
         self.put_binding(binding.clone());
         Ok(())
@@ -257,13 +257,13 @@ impl Policy {
 
     fn revoke(&mut self, binding: &Binding) -> Result<(), AccessRefusal> {
         let Binding { subject, role, names, .. } = binding;
-        if !self.bindings_of(subject.as_str()).iter().any(|one| one.is(binding)) {
+        if !self.bindings_of(subject.as_str()).iter().any(|other| other.is(binding)) {
             let mut groups =
-                self.identity(subject.as_str()).into_iter().flat_map(|one| &one.groups);
+                self.identity(subject.as_str()).into_iter().flat_map(|identity| &identity.groups);
             let is_bound = |group: &&SubjectName| {
                 self.bindings_of(group.as_str())
                     .iter()
-                    .any(|one| (one.role, &one.names) == (*role, names))
+                    .any(|other| (other.role, &other.names) == (*role, names))
             };
             let hint = groups.find(is_bound).map_or_else(
                 || ". See: coffer access ls".to_owned(),
@@ -273,7 +273,7 @@ impl Policy {
                 "{subject} has no direct binding for the {role} role over '{names}'{hint}"
             )));
         }
-        self.retain_bindings(subject, |one| !one.is(binding));
+        self.retain_bindings(subject, |other| !other.is(binding));
         Ok(())
     }
 
@@ -283,12 +283,12 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         let IdentityChange { name, id, invite, grant, is_suspended, until, .. } = change;
-        let is_let_in =
+        let adds_credential =
             invite.is_some() || change.add_login.is_some() || change.add_token.is_some();
         let mut identity = match self.identity(name.as_str()) {
-            Some(known) => Identity::clone(known),
+            Some(existing) => Identity::clone(existing),
             None if self.has_subject(name) => return Err(is_not(name, "an identity")),
-            None if !is_let_in || name.issuer().is_some() => {
+            None if !adds_credential || name.issuer().is_some() => {
                 return Err(AccessRefusal::no_subject(name));
             }
             None => {
@@ -321,9 +321,9 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         let IdentityChange { name, add_login, remove_login, add_token, remove_token, .. } = change;
-        let missing = |what| {
+        let missing = |noun| {
             RefusalKind::NotFound
-                .because(format!("{name} has no such {what}. See: coffer access inspect {name}"))
+                .because(format!("{name} has no such {noun}. See: coffer access inspect {name}"))
         };
         if let Some(login) = remove_login {
             identity.logins.take(login).ok_or_else(|| missing("login"))?;
@@ -417,8 +417,8 @@ impl Policy {
         if self.has_group(name) {
             self.remove_group(name);
             self.change_identities(
-                |one| one.groups.contains(name),
-                |one| one.groups.retain(|group| group != name),
+                |identity| identity.groups.contains(name),
+                |identity| identity.groups.retain(|group| group != name),
             );
         }
         Ok(())
@@ -428,17 +428,17 @@ impl Policy {
     /// invitation `code` is given, and otherwise the identity that owns the key.
     pub fn identity_for_ssh_key(
         &self,
-        by: Fingerprint,
+        fingerprint: Fingerprint,
         code: Option<CodeDigest>,
         now: Timestamp,
     ) -> Result<&Identity, AccessRefusal> {
         let invited = self.invited(code, now);
-        match (invited.or_else(|| self.owner(&Credential::Login(Login::SshKey(by)))), code) {
+        match (invited.or_else(|| self.owner(&Credential::Login(Login::SshKey(fingerprint)))), code) {
             (Some(identity), _) if identity.is_active(now) => Ok(identity),
             (Some(identity), _) => Err(identity.inactive()),
             (None, Some(_)) => Err(AccessRefusal::no_invitation()),
             (None, None) => Err(RefusalKind::Denied.because(format!(
-                "the SSH key {by} is not registered. Choose another with --key, or ask for an invitation: coffer access invite NAME"
+                "the SSH key {fingerprint} is not registered. Choose another with --key, or ask for an invitation: coffer access invite NAME"
             ))),
         }
     }
@@ -449,20 +449,20 @@ impl Policy {
         now: Timestamp,
     ) -> Option<&Arc<Identity>> {
         let invited = self.owner(&Credential::Invitation(code?));
-        invited.filter(|one| one.invitation.is_some_and(|open| now < open.until))
+        invited.filter(|identity| identity.invitation.is_some_and(|invitation| now < invitation.until))
     }
 
     fn log_in(
         &mut self,
         key: KeyDigest,
-        by: Fingerprint,
+        fingerprint: Fingerprint,
         code: Option<CodeDigest>,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         self.drop_expired_sessions(now);
-        let mut identity = self.identity_for_ssh_key(by, code, now)?.clone();
-        self.add_login(&mut identity, &Login::SshKey(by))?;
-        let session = Session::new(key, SessionOrigin::SshKey(by), identity.until);
+        let mut identity = self.identity_for_ssh_key(fingerprint, code, now)?.clone();
+        self.add_login(&mut identity, &Login::SshKey(fingerprint))?;
+        let session = Session::new(key, SessionOrigin::SshKey(fingerprint), identity.until);
         self.open_session(identity, session, code, now)
     }
 
@@ -470,8 +470,8 @@ impl Policy {
     pub(super) fn drop_expired_sessions(&mut self, now: Timestamp) {
         if self.session_count() >= SESSIONS_MAX {
             self.change_identities(
-                |one| !one.sessions.iter().all(|session| is_kept(session, now)),
-                |one| one.sessions.retain(|session| is_kept(session, now)),
+                |identity| !identity.sessions.iter().all(|session| is_kept(session, now)),
+                |identity| identity.sessions.retain(|session| is_kept(session, now)),
             );
         }
     }
@@ -486,7 +486,7 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&session.key)?;
-        identity.invitation = identity.invitation.filter(|open| Some(open.code) != code);
+        identity.invitation = identity.invitation.filter(|invitation| Some(invitation.code) != code);
         let dropped_by = self.dropped_by(now, identity.sessions.len(), IDENTITY_SESSIONS_MAX);
         identity.sessions.retain(|session| is_kept(session, dropped_by));
         if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
@@ -503,13 +503,13 @@ impl Policy {
     }
 
     pub(super) fn require_new_key(&self, key: &KeyDigest) -> Result<(), AccessRefusal> {
-        let used = || {
+        let reused_key = || {
             RefusalKind::Invalid
                 .because("this key was already used for a session: generate a new one")
         };
         // Reusing the key of a revoked session would revive its children.
         let is_used = self.session(key).is_some() || self.programs.has_children(key);
-        if is_used { Err(used()) } else { Ok(()) }
+        if is_used { Err(reused_key()) } else { Ok(()) }
     }
 
     fn log_out(&mut self, key: &KeyDigest, now: Timestamp) -> Result<(), AccessRefusal> {
@@ -528,7 +528,7 @@ impl Policy {
     /// Revokes all sessions and invitations.
     pub(crate) fn log_all_out(&mut self) {
         self.programs = ProgramSessions::default();
-        self.change_identities(|_| true, |one| (one.sessions, one.invitation) = (Vec::new(), None));
+        self.change_identities(|_| true, |identity| (identity.sessions, identity.invitation) = (Vec::new(), None));
     }
 }
 
@@ -538,8 +538,8 @@ fn is_kept(session: &Session, now: Timestamp) -> bool {
     now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
 }
 
-fn is_not(name: &SubjectName, what: &str) -> AccessRefusal {
-    RefusalKind::Invalid.because(format!("{name} is not {what}"))
+fn is_not(name: &SubjectName, expected: &str) -> AccessRefusal {
+    RefusalKind::Invalid.because(format!("{name} is not {expected}"))
 }
 
 /// Formats the change for the audit log.
@@ -589,7 +589,7 @@ impl fmt::Display for IdentityChange {
         let parts = [
             invite.map(|_| format!("invite {name}")),
             grant.as_ref().map(|binding| format!("grant {binding}")),
-            is_suspended.map(|is| format!("{} {name}", if is { "suspend" } else { "resume" })),
+            is_suspended.map(|is_suspended| format!("{} {name}", if is_suspended { "suspend" } else { "resume" })),
             until.map(|until| match until {
                 FOREVER => format!("{name} never expires"),
                 until => format!("{name} expires at {}", until.to_second()),

@@ -56,12 +56,12 @@ impl ProgramSessions {
 
     /// Evicts sessions so that fewer than `max` remain.
     pub(super) fn make_room(&mut self, max: usize, now: Timestamp) {
-        let ended = self.by_end.iter().take_while(|(until, _)| *until <= now);
-        for (_, key) in ended.take(DROPPED_WITH_EACH_LOGIN).copied().collect::<Vec<_>>() {
+        let expired = self.by_end.iter().take_while(|(until, _)| *until <= now);
+        for (_, key) in expired.take(DROPPED_WITH_EACH_LOGIN).copied().collect::<Vec<_>>() {
             self.remove(&key);
         }
-        let most = self.counts.get_max().filter(|_| self.by_key.len() >= max);
-        let oldest = most.and_then(|(_, name)| self.by_identity.get(name)?.get_min());
+        let busiest = self.counts.get_max().filter(|_| self.by_key.len() >= max);
+        let oldest = busiest.and_then(|(_, name)| self.by_identity.get(name)?.get_min());
         if let Some((_, key)) = oldest.copied() {
             self.remove(&key);
         }
@@ -69,39 +69,39 @@ impl ProgramSessions {
 
     pub(super) fn insert(&mut self, name: SubjectName, session: Session) {
         self.remove(&session.key);
-        let end = (session.until, session.key);
-        self.by_end.insert(end);
-        self.change_own(&name, |own| own.insert(eviction_order(&session)));
+        let expiry_key = (session.until, session.key);
+        self.by_end.insert(expiry_key);
+        self.change_own(&name, |sessions| sessions.insert(eviction_order(&session)));
         self.children.extend(parent_link(&session));
         self.by_key.insert(session.key, Arc::new((name, session)));
     }
 
     pub(super) fn remove(&mut self, key: &KeyDigest) {
         let Some(removed) = self.by_key.remove(key) else { return };
-        let end = (removed.1.until, *key);
-        self.by_end.remove(&end);
-        self.change_own(&removed.0, |own| own.remove(&eviction_order(&removed.1)));
+        let expiry_key = (removed.1.until, *key);
+        self.by_end.remove(&expiry_key);
+        self.change_own(&removed.0, |sessions| sessions.remove(&eviction_order(&removed.1)));
         if let Some(link) = parent_link(&removed.1) {
             self.children.remove(&link);
         }
     }
 
     /// Removes an identity's sessions that match the predicate.
-    pub(super) fn remove_of(&mut self, name: &SubjectName, is_meant: impl Fn(&Session) -> bool) {
+    pub(super) fn remove_of(&mut self, name: &SubjectName, predicate: impl Fn(&Session) -> bool) {
         for (_, key) in self.by_identity.get(name).cloned().unwrap_or_default() {
-            if self.find(&key).is_some_and(|(_, session)| is_meant(session)) {
+            if self.find(&key).is_some_and(|(_, session)| predicate(session)) {
                 self.remove(&key);
             }
         }
     }
 
     fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut ByTime) -> T) {
-        let mut own = self.by_identity.remove(name).unwrap_or_default();
-        self.counts.remove(&(own.len(), name.clone()));
-        change(&mut own);
-        if !own.is_empty() {
-            self.counts.insert((own.len(), name.clone()));
-            self.by_identity.insert(name.clone(), own);
+        let mut sessions = self.by_identity.remove(name).unwrap_or_default();
+        self.counts.remove(&(sessions.len(), name.clone()));
+        change(&mut sessions);
+        if !sessions.is_empty() {
+            self.counts.insert((sessions.len(), name.clone()));
+            self.by_identity.insert(name.clone(), sessions);
         }
     }
 }
@@ -144,19 +144,19 @@ mod tests {
     #[test]
     fn long_lived_orphan_is_evicted_before_fresh_and_renewed_logins() {
         let name = SubjectName::parse("ci").unwrap();
-        let at = Timestamp::from_nanos;
+        let time = Timestamp::from_nanos;
         let mut sessions = ProgramSessions::default();
         let key = |n| KeyDigest::from_bytes([n; 32]);
         for (n, parent, renewed, until) in
             [(1, None, 4, 14), (2, Some(key(9)), 2, 122), (3, None, 3, 13)]
         {
             let lease =
-                Lease { parent, renewed_at: at(renewed), ..Lease::of_login(0, at(u64::from(n))) };
+                Lease { parent, renewed_at: time(renewed), ..Lease::of_login(0, time(u64::from(n))) };
             let session =
-                Session::new(key(n), SessionOrigin::Token(TokenDigest([0; 32])), at(until));
+                Session::new(key(n), SessionOrigin::Token(TokenDigest([0; 32])), time(until));
             sessions.insert(name.clone(), Session { lease: Some(lease), ..session });
         }
-        sessions.make_room(3, at(5));
+        sessions.make_room(3, time(5));
         assert!(sessions.keys_of(&name).eq(&[key(3), key(1)]) && !sessions.has_children(&key(9)));
     }
 }

@@ -51,10 +51,10 @@ impl AccessRefusal {
         )
     }
 
-    pub(super) fn require_room(count: usize, max: usize, what: &str) -> Result<(), Self> {
+    pub(super) fn require_room(count: usize, max: usize, noun: &str) -> Result<(), Self> {
         let full = || {
             RefusalKind::Full
-                .because(format!("at most {max} {what} are allowed: remove some first"))
+                .because(format!("at most {max} {noun} are allowed: remove some first"))
         };
         if count < max { Ok(()) } else { Err(full()) }
     }

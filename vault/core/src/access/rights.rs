@@ -56,8 +56,8 @@ impl RequiredRight {
 
     /// Sets the description of the action to use in the error message.
     #[must_use]
-    pub fn to(self, why: &'static str) -> Self {
-        Self { why: Some(why), ..self }
+    pub fn to(self, action: &'static str) -> Self {
+        Self { why: Some(action), ..self }
     }
 
     /// Returns the right required to grant a binding. Only admins have this right. No further check
@@ -90,14 +90,14 @@ impl Binding {
     /// Returns whether the binding allows an action on the named object. The binding's expiry is
     /// ignored.
     pub fn allows(&self, verb: Verb, kind: Kind, name: &str) -> bool {
-        let fits = || {
+        let covers_name = || {
             if kind.has_names() {
                 self.names.covers(name)
             } else {
                 verb == Verb::See || self.names.is_all()
             }
         };
-        fits() && self.role.has(verb, kind)
+        covers_name() && self.role.has(verb, kind)
     }
 }
 
@@ -133,8 +133,8 @@ impl Policy {
 
     /// Returns the rights of a remote caller that authenticated with this key.
     pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
-        let found = self.authenticate(key).map(|(identity, one)| (Arc::clone(identity), one));
-        let (identity, session) = found.unzip();
+        let authenticated = self.authenticate(key).map(|(identity, session)| (Arc::clone(identity), session));
+        let (identity, session) = authenticated.unzip();
         self.with_bindings(Rights { identity, session, ..Rights::at(now) })
     }
 
@@ -187,33 +187,33 @@ impl Rights {
 
     /// Returns the caller's own name, followed by the names of its groups.
     pub fn subjects(&self) -> impl Iterator<Item = &str> {
-        let own = self.identity.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
+        let names = self.identity.iter().flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
         let from_provider = self.session.iter().flat_map(|session| &session.groups);
-        own.chain(from_provider).map(SubjectName::as_str).chain(self.built_in)
+        names.chain(from_provider).map(SubjectName::as_str).chain(self.built_in)
     }
 
     /// Returns the unexpired bindings.
     pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
-        self.bindings.iter().flat_map(|some| some.iter()).filter(|one| self.now < one.until)
+        self.bindings.iter().flat_map(|list| list.iter()).filter(|binding| self.now < binding.until)
     }
 
     /// Returns a binding that gives the caller the required right. Root's rights do not come from a
     /// binding.
-    pub fn binding_for(&self, need: &RequiredRight) -> Option<&Binding> {
-        let own_end = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
-        let mut lasting = self.bindings().filter(|one| one.until.min(own_end) >= need.until);
-        lasting.find(|one| one.allows(need.verb, need.kind, &need.name))
+    pub fn binding_for(&self, required: &RequiredRight) -> Option<&Binding> {
+        let identity_expiry = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
+        let mut candidates = self.bindings().filter(|binding| binding.until.min(identity_expiry) >= required.until);
+        candidates.find(|binding| binding.allows(required.verb, required.kind, &required.name))
     }
 
     /// Returns whether the caller may perform an action on the named object.
     pub fn may(&self, verb: Verb, kind: impl Into<Kind>, name: &str) -> bool {
         let kind = kind.into();
-        self.is_root || self.bindings().any(|one| one.allows(verb, kind, name))
+        self.is_root || self.bindings().any(|binding| binding.allows(verb, kind, name))
     }
 
     /// Returns a binding that allows an action on at least one object of this kind.
     pub fn binding_for_some(&self, verb: Verb, kind: Kind) -> Option<&Binding> {
-        self.bindings().find(|one| one.allows(verb, kind, one.names.as_str()))
+        self.bindings().find(|binding| binding.allows(verb, kind, binding.names.as_str()))
     }
 
     /// Returns the name patterns that match the objects of this kind that the caller may see. The
@@ -222,23 +222,23 @@ impl Rights {
         if self.is_root {
             return vec![Names::all()];
         }
-        let seeing = self.bindings().filter(|one| one.role.has(Verb::See, kind));
-        Names::widest(seeing.map(|one| one.names.clone()))
+        let bindings = self.bindings().filter(|binding| binding.role.has(Verb::See, kind));
+        Names::widest(bindings.map(|binding| binding.names.clone()))
     }
 
     /// Rejects the caller if it has no valid session, or if its identity is suspended or has
     /// expired.
     pub fn require_login(&self) -> Result<(), AccessRefusal> {
-        let again =
+        let login_error =
             |text: &str| RefusalKind::Unauthenticated.because(format!("{text}: coffer login"));
         match (&self.identity, &self.session) {
             _ if self.is_root => Ok(()),
             (None, _) if self.built_in.is_none() => {
-                Err(again("you are not logged in, or your login was revoked"))
+                Err(login_error("you are not logged in, or your login was revoked"))
             }
             (Some(identity), _) if !identity.is_active(self.now) => Err(identity.inactive()),
             (_, Some(session)) if session.until <= self.now => {
-                Err(again(&format!("your login expired at {}", session.until.to_second())))
+                Err(login_error(&format!("your login expired at {}", session.until.to_second())))
             }
             _ => Ok(()),
         }
@@ -248,10 +248,10 @@ impl Rights {
     /// from this address.
     pub fn require_login_from(&self, address: IpAddr) -> Result<(), AccessRefusal> {
         self.require_login()?;
-        let Some(SessionOrigin::Token(digest)) = self.session().map(|one| &one.by) else {
+        let Some(SessionOrigin::Token(digest)) = self.session().map(|session| &session.by) else {
             return Ok(());
         };
-        if self.identity().and_then(|one| one.token(*digest)).is_some_and(|it| it.allows(address)) {
+        if self.identity().and_then(|identity| identity.token(*digest)).is_some_and(|token| token.allows(address)) {
             return Ok(());
         }
         Err(RefusalKind::Denied.because(format!("this login may not be used from {address}")))
@@ -259,23 +259,23 @@ impl Rights {
 
     /// Checks that the caller has a right. The error names the missing right without revealing
     /// which objects exist.
-    pub fn require(&self, need: &RequiredRight) -> Result<(), AccessRefusal> {
-        if self.is_root || self.binding_for(need).is_some() {
+    pub fn require(&self, required: &RequiredRight) -> Result<(), AccessRefusal> {
+        if self.is_root || self.binding_for(required).is_some() {
             return Ok(());
         }
         self.require_login()?;
-        let RequiredRight { verb, kind, name, id, why, .. } = need;
+        let RequiredRight { verb, kind, name, id, why: action, .. } = required;
         let caller = self.caller();
-        if let Some(why) = why {
-            return Err(RefusalKind::Denied.because(format!("{caller} may not {why}")));
+        if let Some(action) = action {
+            return Err(RefusalKind::Denied.because(format!("{caller} may not {action}")));
         }
         if let Some(id) = id.filter(|_| !self.may(Verb::See, *kind, name)) {
             return Err(self.not_found(*kind, id.as_str()));
         }
         Err(RefusalKind::Denied.because(if self.may(*verb, *kind, name) {
-            let end = self.expiry_of(need).to_second();
+            let expiry = self.expiry_of(required).to_second();
             format!(
-                "{caller} may {need} only until {end}, and cannot grant anything that lasts longer"
+                "{caller} may {required} only until {expiry}, and cannot grant anything that lasts longer"
             )
         } else if (*kind, &**name) == (Kind::Access, "*") && self.binding_for_some(*verb, *kind).is_some() {
             format!(
@@ -283,8 +283,8 @@ impl Rights {
             )
         } else {
             let names = if kind.has_names() { name } else { "*" };
-            let asking = self.how_to_ask(*verb, *kind, names);
-            format!("{caller} may not {need}. To see who can help: coffer can-i {need} --explain{asking}")
+            let request_hint = self.how_to_ask(*verb, *kind, names);
+            format!("{caller} may not {required}. To see who can help: coffer can-i {required} --explain{request_hint}")
         }))
     }
 
@@ -327,10 +327,10 @@ impl Rights {
         })
     }
 
-    fn expiry_of(&self, need: &RequiredRight) -> Timestamp {
-        let allowing = self.bindings().filter(|one| one.allows(need.verb, need.kind, &need.name));
-        let end = allowing.map(|one| one.until).max().unwrap_or(self.now);
-        self.identity.as_ref().map_or(end, |identity| identity.until.min(end))
+    fn expiry_of(&self, required: &RequiredRight) -> Timestamp {
+        let bindings = self.bindings().filter(|binding| binding.allows(required.verb, required.kind, &required.name));
+        let expiry = bindings.map(|binding| binding.until).max().unwrap_or(self.now);
+        self.identity.as_ref().map_or(expiry, |identity| identity.until.min(expiry))
     }
 
     fn caller(&self) -> String {

@@ -35,8 +35,8 @@ macro_rules! words {
 
             /// Parses a lowercase keyword.
             pub fn parse(text: &str) -> Result<Self, WordError> {
-                let found = Self::ALL.iter().copied().find(|one| one.as_str() == text);
-                found.ok_or_else(|| WordError { what: $what, known: vec![$($word),*] })
+                let variant = Self::ALL.iter().copied().find(|variant| variant.as_str() == text);
+                variant.ok_or_else(|| WordError { what: $what, known: vec![$($word),*] })
             }
         }
 
@@ -157,8 +157,8 @@ mod tests {
     #[test]
     fn role_names_must_match_exactly() {
         assert_eq!(Role::parse("admin"), Ok(Role::Admin));
-        for wrong in ["Admin", "admin ", "root", ""] {
-            assert!(Role::parse(wrong).is_err(), "{wrong:?}");
+        for invalid in ["Admin", "admin ", "root", ""] {
+            assert!(Role::parse(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -110,8 +110,8 @@ mod tests {
             let contains = Network::parse(network).unwrap().contains(address.parse().unwrap());
             assert_eq!(contains, expected, "{address} in {network}");
         }
-        for wrong in ["", "10.0.0.1/8", "10.0.0.0/33", "10.0.0.0/", "::/129", "host"] {
-            assert_eq!(Network::parse(wrong), Err(NetworkError), "{wrong}");
+        for invalid in ["", "10.0.0.1/8", "10.0.0.0/33", "10.0.0.0/", "::/129", "host"] {
+            assert_eq!(Network::parse(invalid), Err(NetworkError), "{invalid}");
         }
     }
 }

@@ -61,7 +61,7 @@ impl Policy {
         let name = &issuer.name;
         match self.issuer(name) {
             None => AccessRefusal::require_room(self.issuers().len(), ISSUERS_MAX, "issuers")?,
-            Some(known) if (known.kind, &known.url) == (issuer.kind, &issuer.url) => {}
+            Some(existing) if (existing.kind, &existing.url) == (issuer.kind, &issuer.url) => {}
             // The claims in existing logins are meaningful only for the original issuer, so an
             // issuer's kind or URL can change only while it is unused.
             Some(_) if self.subjects_of_issuer(name).is_empty() => {}
@@ -90,16 +90,16 @@ impl Policy {
                 listed(subjects.iter())
             )));
         }
-        let is_by_it = |session: &Session| session.by.issuer() == Some(name);
+        let uses_issuer = |session: &Session| session.by.issuer() == Some(name);
         for subject in subjects {
-            let Some(known) = self.identity(subject.as_str()) else {
+            let Some(existing) = self.identity(subject.as_str()) else {
                 self.retain_bindings(&subject, |_| false);
                 continue;
             };
-            let mut identity = Identity::clone(known);
+            let mut identity = Identity::clone(existing);
             identity.logins.retain(|login| login.issuer() != Some(name));
-            identity.sessions.retain(|session| !is_by_it(session));
-            self.programs.remove_of(&subject, is_by_it);
+            identity.sessions.retain(|session| !uses_issuer(session));
+            self.programs.remove_of(&subject, uses_issuer);
             self.put_identity(identity);
         }
         self.issuers.remove(name);
@@ -110,8 +110,8 @@ impl Policy {
     /// of its groups that have bindings.
     pub fn subjects_of_issuer(&self, name: &IssuerName) -> Vec<SubjectName> {
         let has_login =
-            |one: &&Arc<Identity>| one.logins.iter().any(|it| it.issuer() == Some(name));
-        let identities = self.identities().filter(has_login).map(|one| &one.name);
+            |identity: &&Arc<Identity>| identity.logins.iter().any(|login| login.issuer() == Some(name));
+        let identities = self.identities().filter(has_login).map(|identity| &identity.name);
         let groups = self.provider_groups().filter(|group| group.issuer() == Some(name.as_str()));
         identities.chain(groups).cloned().collect()
     }
@@ -128,15 +128,15 @@ impl Policy {
 
     /// Rejects an identity that has both an access token and a person's login, because the token
     /// would keep working after the person's key or account was revoked.
-    pub(super) fn require_no_person_with_token(&self, one: &Identity) -> Result<(), AccessRefusal> {
-        let is_personal = |login: &Login| login.issuer().is_none_or(|it| self.is_for_people(it));
-        if one.tokens.is_empty() || one.invitation.is_none() && !one.logins.iter().any(is_personal)
+    pub(super) fn require_no_person_with_token(&self, identity: &Identity) -> Result<(), AccessRefusal> {
+        let is_personal = |login: &Login| login.issuer().is_none_or(|issuer| self.is_for_people(issuer));
+        if identity.tokens.is_empty() || identity.invitation.is_none() && !identity.logins.iter().any(is_personal)
         {
             return Ok(());
         }
         Err(RefusalKind::Invalid.because(format!(
             "tokens are for programs: {} cannot have both a token and a person's login or invitation. Use another name",
-            one.name
+            identity.name
         )))
     }
 
@@ -184,22 +184,22 @@ impl Policy {
     }
 
     fn is_bound(&self, group: &SubjectName, now: Timestamp) -> bool {
-        self.bindings_of(group.as_str()).iter().any(|one| now < one.until)
+        self.bindings_of(group.as_str()).iter().any(|binding| now < binding.until)
     }
 
     fn login_met_by(
         &self,
         issuer: &Issuer,
         claims: &Claims<'_>,
-        wanted: Option<&SubjectName>,
+        requested: Option<&SubjectName>,
     ) -> Result<JwtLogin, AccessRefusal> {
-        let least = JwtLogin::lower_bounds(&issuer.name, claims);
-        let met = least.iter().flat_map(|least| self.logins_with_id_of(least));
-        let met = met
-            .filter(|(login, name)| wanted.is_none_or(|it| it == *name) && login.is_met_by(claims));
-        let met: Vec<_> = met.collect();
-        let names: BTreeSet<_> = met.iter().map(|(_, name)| *name).collect();
-        match met.first() {
+        let bounds = JwtLogin::lower_bounds(&issuer.name, claims);
+        let matches = bounds.iter().flat_map(|bound| self.logins_with_id_of(bound));
+        let matches = matches
+            .filter(|(login, name)| requested.is_none_or(|requested| requested == *name) && login.is_met_by(claims));
+        let matches: Vec<_> = matches.collect();
+        let names: BTreeSet<_> = matches.iter().map(|(_, name)| *name).collect();
+        match matches.first() {
             Some((login, _)) if names.len() == 1 => Ok((*login).clone()),
             Some(_) => Err(RefusalKind::Denied.because(format!(
                 "this JWT matches several identities: {}. Choose one with --as",
@@ -208,9 +208,9 @@ impl Policy {
             None => Err(RefusalKind::Denied.because(format!(
                 "this JWT from {} matches no login{}. Its claims are: {}. To see the expected claims, run: coffer access inspect {}",
                 issuer.name,
-                wanted.map(|name| format!(" of {name}")).unwrap_or_default(),
+                requested.map(|name| format!(" of {name}")).unwrap_or_default(),
                 claims_text(claims, issuer.kind.identifying_claims()),
-                wanted.map_or("NAME", SubjectName::as_str),
+                requested.map_or("NAME", SubjectName::as_str),
             ))),
         }
     }
@@ -222,17 +222,17 @@ impl Policy {
         entry: &JwtEntry,
         now: Timestamp,
     ) -> Result<Arc<Identity>, AccessRefusal> {
-        let own = || self.owner(&Credential::Login(Login::Jwt(entry.login.clone())));
-        match (self.invited(entry.code, now).or_else(own), &entry.newcomer) {
+        let login_owner = || self.owner(&Credential::Login(Login::Jwt(entry.login.clone())));
+        match (self.invited(entry.code, now).or_else(login_owner), &entry.newcomer) {
             (Some(identity), _) if identity.is_active(now) => Ok(Arc::clone(identity)),
             (Some(identity), _) => Err(identity.inactive()),
             (None, Some((name, id)))
                 if !self.has_subject(name)
-                    && entry.groups.iter().any(|it| self.is_bound(it, now)) =>
+                    && entry.groups.iter().any(|group| self.is_bound(group, now)) =>
             {
                 // The last 10% of the identity limit is reserved for invited identities.
-                let room = IDENTITIES_MAX.saturating_sub(IDENTITIES_MAX / 10);
-                AccessRefusal::require_room(self.identities().len(), room, "identities")?;
+                let limit = IDENTITIES_MAX.saturating_sub(IDENTITIES_MAX / 10);
+                AccessRefusal::require_room(self.identities().len(), limit, "identities")?;
                 Ok(Arc::new(Identity::new(*id, name.clone())))
             }
             (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
@@ -248,19 +248,19 @@ impl Policy {
         let JwtEntry { session: key, login, groups, code, .. } = entry;
         self.issuer(login.issuer()).ok_or_else(|| no_issuer(login.issuer()))?;
         let key = *key;
-        let by = SessionOrigin::Jwt(login.clone());
+        let origin = SessionOrigin::Jwt(login.clone());
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
             // Renewals cannot extend the session, because nothing shows that the job is still
             // running.
             let lease = Lease::of_login(PROGRAM_SESSION_NS, now);
-            let session = Session::new(key, by, identity.until);
+            let session = Session::new(key, origin, identity.until);
             return self.open_program_session(&identity, session, lease);
         }
         self.drop_expired_sessions(now);
         let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
         self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
-        let session = Session { groups: groups.clone(), ..Session::new(key, by, identity.until) };
+        let session = Session { groups: groups.clone(), ..Session::new(key, origin, identity.until) };
         self.open_session(identity, session, *code, now)
     }
 
@@ -273,21 +273,21 @@ impl Policy {
     ) -> Result<(&Arc<Identity>, &Token), AccessRefusal> {
         let owner = self.owner(&Credential::Token(digest));
         let denied =
-            |why: String| Err(RefusalKind::Denied.because(format!("the token {digest} {why}")));
-        match owner.and_then(|one| Some((one, one.token(digest)?))) {
+            |reason: String| Err(RefusalKind::Denied.because(format!("the token {digest} {reason}")));
+        match owner.and_then(|identity| Some((identity, identity.token(digest)?))) {
             None => {
                 denied("is not registered: it was removed, or belongs to another cluster".into())
             }
             Some((_, token)) if !token.allows(from) => {
                 denied(format!("may not be used from {from}"))
             }
-            Some((one, token)) if token.until <= now => denied(format!(
+            Some((identity, token)) if token.until <= now => denied(format!(
                 "expired at {}. An admin can create a new one: coffer access token create {}",
                 token.until.to_second(),
-                one.name
+                identity.name
             )),
-            Some((one, _)) if !one.is_active(now) => Err(one.inactive()),
-            Some(found) => Ok(found),
+            Some((identity, _)) if !identity.is_active(now) => Err(identity.inactive()),
+            Some(pair) => Ok(pair),
         }
     }
 
@@ -302,12 +302,12 @@ impl Policy {
         let (identity, token) = self.token_owner(digest, from, now)?;
         let session =
             Session::new(key, SessionOrigin::Token(digest), token.until.min(identity.until));
-        let is_noted =
-            token.used_at.is_some_and(|at| at.secs() / DAY_SECS == now.secs() / DAY_SECS);
+        let is_used_today =
+            token.used_at.is_some_and(|time| time.secs() / DAY_SECS == now.secs() / DAY_SECS);
         let identity = Arc::clone(identity);
         let lease = Lease::of_login(if is_extensible { 0 } else { PROGRAM_SESSION_NS }, now);
         self.open_program_session(&identity, session, lease)?;
-        if !is_noted {
+        if !is_used_today {
             let mut identity = Arc::unwrap_or_clone(identity);
             let used = identity.tokens.iter_mut().filter(|token| token.digest == digest);
             used.for_each(|token| token.used_at = Some(now));
@@ -344,7 +344,7 @@ impl Policy {
         token: &Token,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let invalid = |why: &str| Err(RefusalKind::Invalid.because(why));
+        let invalid = |reason: &str| Err(RefusalKind::Invalid.because(reason));
         if token.until <= now || token.until > now.plus(ACCESS_TOKEN_NS_MAX) {
             return invalid("a token's expiry must be in the future and within a year");
         }
@@ -357,9 +357,9 @@ impl Policy {
             return invalid("this token already exists");
         }
         let dropped_by = self.dropped_by(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
-        for ended in identity.tokens.extract_if(.., |token| token.until <= dropped_by) {
+        for expired in identity.tokens.extract_if(.., |token| token.until <= dropped_by) {
             self.programs
-                .remove_of(&identity.name, |one| one.by == SessionOrigin::Token(ended.digest));
+                .remove_of(&identity.name, |session| session.by == SessionOrigin::Token(expired.digest));
         }
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
             return Err(RefusalKind::Full.because(format!(
@@ -389,8 +389,8 @@ pub fn audit_note(claims: &Claims<'_>) -> String {
 
 /// Formats the named claims, skipping any that the token lacks.
 fn claims_text(claims: &Claims<'_>, names: &[&str]) -> String {
-    let said = |name: &&str| Some(format!("{name}={}", quoted(&claims.text(name)?)));
-    names.iter().filter_map(said).collect::<Vec<_>>().join(" ")
+    let format_claim = |name: &&str| Some(format!("{name}={}", quoted(&claims.text(name)?)));
+    names.iter().filter_map(format_claim).collect::<Vec<_>>().join(" ")
 }
 
 fn listed(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
@@ -398,7 +398,7 @@ fn listed(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
     match names.count() {
         0 if first.is_empty() => "none".to_owned(),
         0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
+        remaining => format!("{} and {remaining} more", first.join(", ")),
     }
 }
 

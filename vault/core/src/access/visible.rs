@@ -53,13 +53,13 @@ impl Rights {
         reference: &str,
     ) -> Result<&'a Arc<T>, Refusal> {
         let kind = kind.into();
-        let is_seen = |one: &T| self.is_root() || self.may(Verb::See, kind, one.folded().as_str());
-        table.find_among(reference, is_seen).map_err(|failed| match failed {
+        let is_visible = |object: &T| self.is_root() || self.may(Verb::See, kind, object.folded().as_str());
+        table.find_among(reference, is_visible).map_err(|error| match error {
             LookupError::NotFound if !self.may(Verb::See, kind, "*") => {
                 self.not_found(kind.into(), reference).into()
             }
             LookupError::NotFound | LookupError::Ambiguous(_) => {
-                Refusal::lookup(kind, reference, failed)
+                Refusal::lookup(kind, reference, error)
             }
         })
     }
@@ -73,8 +73,8 @@ impl Rights {
         after: Option<&'a Folded>,
     ) -> impl Iterator<Item = &'a Arc<T>> {
         self.visible(kind.into()).into_iter().flat_map(move |names| {
-            let named = table.named_from(&Folded::of(names.prefix()), after);
-            named.take_while(move |(name, _)| names.covers(name.as_str())).map(|(_, one)| one)
+            let entries = table.named_from(&Folded::of(names.prefix()), after);
+            entries.take_while(move |(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
         })
     }
 
@@ -92,7 +92,7 @@ impl Rights {
                 .take_while(move |(name, _)| {
                     name.starts_with(prefix) && names.covers(name.as_str())
                 })
-                .map(|(_, one)| one)
+                .map(|(_, object)| object)
         })
     }
 
@@ -107,12 +107,12 @@ impl Rights {
 
     /// Removes objects that the caller may not see from the warnings of `coffer status`.
     pub fn hide_from(&self, facts: &mut Facts) {
-        facts.stored_certificates.retain(|one| {
-            let (kind, name) = one.object.split_once(' ').unwrap_or_default();
+        facts.stored_certificates.retain(|certificate| {
+            let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
         });
         for secrets in [&mut facts.expiry.expired, &mut facts.expiry.expiring] {
-            secrets.retain(|one| self.may(Verb::See, Kind::Secret, &one.name));
+            secrets.retain(|secret| self.may(Verb::See, Kind::Secret, &secret.name));
         }
         if !self.may(Verb::Read, Kind::Secret, "*") {
             // Round the memory usage up to a whole MiB, because an exact byte count would reveal
@@ -127,13 +127,13 @@ impl Rights {
         facts.certificates.cut_off.retain(|(name, _)| self.may(Verb::See, Kind::Service, name));
         facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
         facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
-        for (_, trouble) in &mut facts.rotations {
-            trouble.reason = self.reason_of(trouble).to_owned();
+        for (_, failure) in &mut facts.rotations {
+            failure.reason = self.reason_of(failure).to_owned();
         }
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
-        let of_delivery = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
-        for names in [&mut services.crashing, &mut services.short].into_iter().chain(of_delivery) {
+        let delivery_lists = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
+        for names in [&mut services.crashing, &mut services.short].into_iter().chain(delivery_lists) {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));
         }
         for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {

@@ -90,18 +90,18 @@ impl KeySpec {
         if uses_max == 0 {
             return Err(invalid("--uses must be at least 1"));
         }
-        let pattern = |text: &String| {
-            DnsPattern::parse(text).map_err(|why| invalid(format!("invalid --dns {text:?}: {why}")))
+        let parse_pattern = |text: &String| {
+            DnsPattern::parse(text).map_err(|error| invalid(format!("invalid --dns {text:?}: {error}")))
         };
-        let network = |text: &String| {
-            Network::parse(text).map_err(|why| invalid(format!("invalid --ip {text:?}: {why}")))
+        let parse_network = |text: &String| {
+            Network::parse(text).map_err(|error| invalid(format!("invalid --ip {text:?}: {error}")))
         };
         let service = (!service.is_empty()).then(|| ServiceName::parse(service).map_err(invalid));
         Ok(Self {
             profile: Profile::parse_name(profile)?,
             service: service.transpose()?.map(|name| name.as_str().to_ascii_lowercase()),
-            dns: dns.iter().map(pattern).collect::<Result<_, _>>()?,
-            networks: ip.iter().map(network).collect::<Result<_, _>>()?,
+            dns: dns.iter().map(parse_pattern).collect::<Result<_, _>>()?,
+            networks: ip.iter().map(parse_network).collect::<Result<_, _>>()?,
             uses_max,
         })
     }
@@ -137,13 +137,13 @@ impl KeySpec {
 
     /// Returns a pattern that matches none of the profile's names, which indicates a user error.
     pub(crate) fn useless_pattern(&self, profile: &Profile) -> Option<&DnsPattern> {
-        let reaches = |outer: &DnsPattern, inner: &DnsPattern| {
+        let overlaps = |outer: &DnsPattern, inner: &DnsPattern| {
             let label = if inner.exact().is_some() { "" } else { "a" };
             let example = format!("{label}{}", inner.to_string().trim_start_matches('*'));
             DnsName::parse(&example).is_ok_and(|name| outer.matches(&name))
         };
         let allowed = profile.patterns(&self.variables());
-        self.dns.iter().find(|own| !allowed.iter().any(|it| reaches(it, own) || reaches(own, it)))
+        self.dns.iter().find(|pattern| !allowed.iter().any(|other| overlaps(other, pattern) || overlaps(pattern, other)))
     }
 
     fn variables(&self) -> Variables {
@@ -166,7 +166,7 @@ impl ExternalKey {
                 format_duration(KEY_TTL_MAX_SECS)
             )));
         }
-        let creator = rights.identity().map(|one| Creator { name: one.name.clone(), id: one.id });
+        let creator = rights.identity().map(|identity| Creator { name: identity.name.clone(), id: identity.id });
         if creator.is_none() && !rights.is_root() {
             return Err(RefusalKind::Denied.because(
 "an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
@@ -179,8 +179,8 @@ impl ExternalKey {
     pub(crate) fn is_authorized(&self, policy: &Policy, now: Timestamp) -> bool {
         self.creator.as_ref().is_none_or(|creator| {
             let rights = policy.rights_of_subject(&creator.name, now);
-            rights.identity().map(|one| one.id) == Some(creator.id)
-                && self.spec.needs().all(|need| rights.binding_for(&need).is_some())
+            rights.identity().map(|identity| identity.id) == Some(creator.id)
+                && self.spec.needs().all(|right| rights.binding_for(&right).is_some())
         })
     }
 
@@ -189,7 +189,7 @@ impl ExternalKey {
         CertificateRequest {
             profile: self.spec.profile.clone(),
             holder: Holder::Acme { key: self.id, account },
-            owner: self.creator.as_ref().map_or_else(String::new, |it| format!("user {}", it.name)),
+            owner: self.creator.as_ref().map_or_else(String::new, |creator| format!("user {}", creator.name)),
             variables: self.spec.variables(),
             names,
             usage: None,

@@ -31,11 +31,11 @@ impl<const KEPT: usize> SpentNonces<KEPT> {
         if !is_on_hold || self.0.len() >= KEPT {
             self.0.retain(|other| other.can_coexist_with(nonce));
         }
-        let place = self.0.binary_search(&nonce).err().ok_or_else(Problem::bad_nonce)?;
+        let index = self.0.binary_search(&nonce).err().ok_or_else(Problem::bad_nonce)?;
         let dropped = usize::from(self.0.len() >= KEPT);
-        let place = place.checked_sub(dropped).ok_or_else(Problem::bad_nonce)?;
+        let index = index.checked_sub(dropped).ok_or_else(Problem::bad_nonce)?;
         self.0.drain(..dropped);
-        self.0.insert(place, nonce);
+        self.0.insert(index, nonce);
         Ok(())
     }
 }
@@ -145,8 +145,8 @@ impl Acme {
     }
 
     pub(crate) fn remove_key(&mut self, id: ObjectId) {
-        let own = self.accounts().filter(|account| account.external_key == id);
-        for account in own.map(|account| account.id).collect::<Vec<_>>() {
+        let accounts = self.accounts().filter(|account| account.external_key == id);
+        for account in accounts.map(|account| account.id).collect::<Vec<_>>() {
             self.remove_account(account);
         }
         self.charge(id, |used| used.saturating_sub(KEY_BYTES));
@@ -220,15 +220,15 @@ impl Acme {
         let account = self.account(id);
         let key = self.key(account.map_or(id, |account| account.external_key));
         let creator = key.and_then(|key| key.creator.clone());
-        let mut all = Vec::from_iter(account.map(|_| Quota::Account(id)));
-        all.extend(key.map(|key| Quota::Key(key.id)));
-        all.extend(creator.into_iter().flat_map(|one| [Quota::Creator(one), Quota::Tenants]));
-        all
+        let mut quotas = Vec::from_iter(account.map(|_| Quota::Account(id)));
+        quotas.extend(key.map(|key| Quota::Key(key.id)));
+        quotas.extend(creator.into_iter().flat_map(|creator| [Quota::Creator(creator), Quota::Tenants]));
+        quotas
     }
 }
 
 fn memory_bytes(order: &Order) -> usize {
     // Each name is stored once as text, and once in base64 within the certificate.
-    let lengths = order.contents.identifiers.iter().map(|one| one.value.len().saturating_mul(3));
+    let lengths = order.contents.identifiers.iter().map(|identifier| identifier.value.len().saturating_mul(3));
     lengths.flat_map(|bytes| [bytes, IDENTIFIER_BYTES]).fold(ORDER_BYTES, usize::saturating_add)
 }

@@ -25,30 +25,30 @@ pub struct Attribution {
 impl Attribution {
     /// Returns the attribution for a login. It names the new session and, if the credentials match
     /// an identity, that identity.
-    pub(crate) fn of_login(policy: &Policy, step: &PolicyChange, now: Timestamp) -> Option<Self> {
-        let (name, key, by) = if let PolicyChange::Login { session, by, code } = step {
-            let name = policy.identity_for_ssh_key(*by, *code, now).map(|one| one.name.clone());
-            (name, *session, SessionOrigin::SshKey(*by))
-        } else if let PolicyChange::TokenLogin { session, token, from, .. } = step {
-            let name = policy.token_owner(*token, *from, now).map(|(one, _)| one.name.clone());
+    pub(crate) fn of_login(policy: &Policy, change: &PolicyChange, now: Timestamp) -> Option<Self> {
+        let (name, key, origin) = if let PolicyChange::Login { session, by: ssh_key, code } = change {
+            let name = policy.identity_for_ssh_key(*ssh_key, *code, now).map(|identity| identity.name.clone());
+            (name, *session, SessionOrigin::SshKey(*ssh_key))
+        } else if let PolicyChange::TokenLogin { session, token, from, .. } = change {
+            let name = policy.token_owner(*token, *from, now).map(|(identity, _)| identity.name.clone());
             (name, *session, SessionOrigin::Token(*token))
-        } else if let PolicyChange::JwtLogin(entry) = step {
-            let name = policy.identity_for_jwt(entry, now).map(|one| one.name.clone());
+        } else if let PolicyChange::JwtLogin(entry) = change {
+            let name = policy.identity_for_jwt(entry, now).map(|identity| identity.name.clone());
             (name, entry.session, SessionOrigin::Jwt(entry.login.clone()))
         } else {
             return None;
         };
         let identity = name.map(|name| name.to_string()).unwrap_or_default();
-        let login = Session::new(key, by, now).to_string();
+        let login = Session::new(key, origin, now).to_string();
         Some(Self { identity, login, ..Self::default() })
     }
 
     /// Returns the attribution for a caller and the binding that allowed its call. Returns `None`
     /// if there is nothing to record, as for root.
     pub fn of(rights: &Rights, binding: Option<&Binding>, detail: String) -> Option<Self> {
-        let is_anybody = rights.identity().is_some() || rights.session().is_some();
-        (is_anybody || binding.is_some() || !detail.is_empty()).then(|| Self {
-            identity: rights.identity().map_or_else(String::new, |one| one.name.as_str().into()),
+        let is_identified = rights.identity().is_some() || rights.session().is_some();
+        (is_identified || binding.is_some() || !detail.is_empty()).then(|| Self {
+            identity: rights.identity().map_or_else(String::new, |identity| identity.name.as_str().into()),
             login: rights.session().map_or_else(String::new, ToString::to_string),
             binding: binding.map_or_else(String::new, Binding::text),
             detail,

@@ -46,8 +46,8 @@ impl Checkpoint {
     /// Parses a line and verifies that this key signed it.
     pub fn parse(line: &str, key: &Plaintext) -> Result<Self, CheckpointError> {
         let (text, signature) = line.trim().rsplit_once(' ').ok_or(CheckpointError::Form)?;
-        let read = Self::read(text).zip(unhex::<64>(signature));
-        let (checkpoint, signature) = read.ok_or(CheckpointError::Form)?;
+        let parsed = Self::read(text).zip(unhex::<64>(signature));
+        let (checkpoint, signature) = parsed.ok_or(CheckpointError::Form)?;
         let public = ed25519::public_key(key.expose()).ok_or(CheckpointError::Signature)?;
         let is_signed = ed25519::is_signed(&public, text.as_bytes(), &signature);
         is_signed.then_some(checkpoint).ok_or(CheckpointError::Signature)
@@ -92,12 +92,12 @@ mod tests {
         assert_eq!(Checkpoint::parse(&line, &key), Ok(checkpoint));
         let other = Plaintext::new(vec![8; 32]);
         assert_eq!(Checkpoint::parse(&line, &other), Err(CheckpointError::Signature));
-        for at in 0..line.len() {
+        for offset in 0..line.len() {
             let mut changed = line.clone().into_bytes();
-            changed[at] ^= 1;
+            changed[offset] ^= 1;
             let changed = String::from_utf8(changed).unwrap();
-            assert!(Checkpoint::parse(&changed, &key).ok().is_none(), "byte {at}");
-            assert!(Checkpoint::parse(line.get(..at).unwrap(), &key).ok().is_none(), "cut at {at}");
+            assert!(Checkpoint::parse(&changed, &key).ok().is_none(), "byte {offset}");
+            assert!(Checkpoint::parse(line.get(..offset).unwrap(), &key).ok().is_none(), "cut at {offset}");
         }
     }
 }

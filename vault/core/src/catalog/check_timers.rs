@@ -67,22 +67,22 @@ impl CheckTimers {
 
     /// Returns the changes that the state does not reflect yet, if there are any.
     pub fn report(&mut self, state: &State, now: Timestamp, now_ms: u64) -> Option<CheckReport> {
-        let all = state.registrations();
+        let registrations = state.registrations();
         let now_secs = now_ms / 1_000;
-        self.timers.retain(|(serial, _), _| all.get(*serial).is_some());
+        self.timers.retain(|(serial, _), _| registrations.get(*serial).is_some());
         self.reports.retain(|_, bucket| !bucket.is_full(now_secs));
         let mut report = CheckReport::default();
-        for owner in all.owners() {
+        for owner in registrations.owners() {
             let rights = owner.rights(state.policy(), now);
             let mut changed = Vec::new();
-            for one in all.of_owner(owner.id) {
+            for instance in registrations.of_owner(owner.id) {
                 let is_allowed =
-                    rights.may(Verb::Register, Kind::Service, one.spec.service.as_str());
-                let recorded = one.spec.checks.iter().map(|check| &check.status);
-                match self.statuses(one, now_ms).filter(|_| is_allowed) {
+                    rights.may(Verb::Register, Kind::Service, instance.spec.service.as_str());
+                let recorded = instance.spec.checks.iter().map(|check| &check.status);
+                match self.statuses(instance, now_ms).filter(|_| is_allowed) {
                     Some(statuses) if recorded.eq(&statuses) => (),
-                    Some(statuses) => changed.push((one.serial, statuses)),
-                    None => report.expired.push(one.serial),
+                    Some(statuses) => changed.push((instance.serial, statuses)),
+                    None => report.expired.push(instance.serial),
                 }
             }
             let bucket =
@@ -103,24 +103,24 @@ impl CheckTimers {
         now_ms: u64,
     ) -> Vec<DueProbe> {
         let mut due = Vec::new();
-        for one in state.registrations().iter() {
-            for (key, check) in checks(one) {
+        for instance in state.registrations().iter() {
+            for (key, check) in checks(instance) {
                 let due_ms = self.timer(key, check, now_ms).due_ms;
                 let is_due = due_ms <= now_ms && !self.running.contains_key(&key);
                 let probe = check.probe.as_ref().filter(|_| is_due);
-                due.extend(probe.map(|probe| (due_ms, key, one, check, probe)));
+                due.extend(probe.map(|probe| (due_ms, key, instance, check, probe)));
             }
         }
         due.sort_by_key(|(due_ms, ..)| *due_ms);
         let mut started = Vec::new();
-        for (_, key, one, check, probe) in due {
+        for (_, key, instance, check, probe) in due {
             // Coffer may have started to use the port since the check was registered.
-            if probe.require_allowed(one.agent, reserved_ports).is_err() {
+            if probe.require_allowed(instance.agent, reserved_ports).is_err() {
                 self.timer(key, check, now_ms).observe(Health::Critical);
-            } else if self.has_room(one.owner.id) {
+            } else if self.has_room(instance.owner.id) {
                 let interval_ms = check.period_ms.max(INTERVAL_MS_MIN);
                 self.timer(key, check, now_ms).due_ms = now_ms.saturating_add(interval_ms);
-                self.running.insert(key, one.owner.id);
+                self.running.insert(key, instance.owner.id);
                 let timeout_ms =
                     Some(check.timeout_ms).filter(|ms| (1..TIMEOUT_MS_MAX).contains(ms));
                 let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_MAX);
@@ -176,5 +176,5 @@ impl Timer {
 }
 
 fn checks(instance: &Registration) -> impl Iterator<Item = (CheckKey, &CheckSpec)> {
-    instance.spec.checks.iter().enumerate().map(|(at, check)| ((instance.serial, at), check))
+    instance.spec.checks.iter().enumerate().map(|(index, check)| ((instance.serial, index), check))
 }

@@ -14,7 +14,7 @@ const TAG_BYTES_MAX: usize = 8 << 20;
 /// Keeps the instances that have all of these tags.
 pub fn retain_tagged(instances: &mut Vec<Instance>, tags: &[String]) {
     let tags: BTreeSet<_> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
-    let matches = per_tag_list(instances, |one| tags.iter().all(|tag| one.has_tag(tag)));
+    let matches = per_tag_list(instances, |instance| tags.iter().all(|tag| instance.has_tag(tag)));
     let mut matches = matches.into_iter();
     instances.retain(|_| matches.next() == Some(true));
 }
@@ -36,8 +36,8 @@ pub fn shrink(instances: &mut [Instance]) {
     let is_same = |a: &Instance, b: &Instance| a.service.eq_ignore_ascii_case(&b.service);
     let share = TAG_BYTES_MAX.checked_div(instances.chunk_by(is_same).count()).unwrap_or(0);
     for service in instances.chunk_by_mut(is_same) {
-        let kept = count_within(service, share);
-        for instance in service.iter_mut().skip(kept) {
+        let keep_count = count_within(service, share);
+        for instance in service.iter_mut().skip(keep_count) {
             (instance.tags, instance.meta) = (Arc::default(), Labels::default());
         }
     }
@@ -70,10 +70,10 @@ fn tag_bytes(instance: &Instance) -> usize {
 
 /// Returns the maximum size of a string after JSON escaping.
 pub(super) fn json_bytes(text: &str) -> usize {
-    let escaped = |byte| match byte {
+    let escaped_len = |byte| match byte {
         ..b' ' => 6,
         b'"' | b'\\' => 2,
         _ => 1,
     };
-    text.bytes().map(escaped).sum()
+    text.bytes().map(escaped_len).sum()
 }

@@ -89,7 +89,7 @@ impl fmt::Display for Registration {
 impl Owner {
     /// Returns the identity's current rights. A later identity with the same name does not count.
     pub fn rights(&self, policy: &Policy, now: Timestamp) -> Rights {
-        let identity = policy.identity(self.name.as_str()).filter(|one| one.id == self.id);
+        let identity = policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);
         identity.map(|_| policy.rights_of_subject(&self.name, now)).unwrap_or_default()
     }
 }
@@ -124,7 +124,7 @@ impl Registrations {
     }
 
     pub fn owners(&self) -> impl Iterator<Item = &Owner> {
-        self.by_owner.values().filter_map(|all| Some(&all.values().next()?.owner))
+        self.by_owner.values().filter_map(|instances| Some(&instances.values().next()?.owner))
     }
 
     pub fn of_owner(&self, owner: ObjectId) -> impl Iterator<Item = &Arc<Registration>> {
@@ -137,7 +137,7 @@ impl Registrations {
         owner: ObjectId,
         agent: IpAddr,
     ) -> impl Iterator<Item = &Arc<Registration>> {
-        self.of_owner(owner).filter(move |one| one.agent == agent)
+        self.of_owner(owner).filter(move |instance| instance.agent == agent)
     }
 
     /// Returns the instance that `new` would replace.
@@ -161,9 +161,9 @@ impl Registrations {
 }
 
 fn unlist<K: Ord + Clone>(index: &mut OrdMap<K, BySerial>, key: &K, serial: ObjectId) {
-    let Some(listed) = index.get_mut(key) else { return };
-    listed.remove(&serial);
-    if listed.is_empty() {
+    let Some(instances) = index.get_mut(key) else { return };
+    instances.remove(&serial);
+    if instances.is_empty() {
         index.remove(key);
     }
 }

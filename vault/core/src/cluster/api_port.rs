@@ -125,8 +125,8 @@ impl ConsulAddr {
 }
 
 impl fmt::Display for ConsulAddr {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}{}", if self.is_plain { "http://" } else { "" }, self.addr)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.is_plain { "http://" } else { "" }, self.addr)
     }
 }
 
@@ -161,11 +161,11 @@ impl ApiAddr {
 }
 
 impl fmt::Display for ApiAddr {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Off => out.write_str("none"),
-            Self::Advertised(port) => port.fmt(out),
-            Self::Fixed(addr) => addr.fmt(out),
+            Self::Off => f.write_str("none"),
+            Self::Advertised(port) => port.fmt(f),
+            Self::Fixed(addr) => addr.fmt(f),
         }
     }
 }

@@ -153,35 +153,35 @@ pub enum BackupChange {
 impl Backups {
     /// Applies a change, and returns whether it had any effect. A report about a backup that is no
     /// longer pending is ignored.
-    pub(crate) fn step(&mut self, at: Timestamp, step: BackupChange) -> bool {
-        match step {
+    pub(crate) fn step(&mut self, now: Timestamp, change: BackupChange) -> bool {
+        match change {
             BackupChange::Set(schedule) => {
-                *self = Self { schedule, set_at: at, completed: self.completed, ..Self::default() };
+                *self = Self { schedule, set_at: now, completed: self.completed, ..Self::default() };
             }
             BackupChange::Request(node) => {
                 if self.schedule.is_none() {
                     return false;
                 }
-                self.pending = Some(PendingBackup { node, at });
+                self.pending = Some(PendingBackup { node, at: now });
             }
             BackupChange::Report(pending, _) if self.pending != Some(pending) => return false,
             BackupChange::Report(PendingBackup { node, .. }, Ok((index, bytes))) => {
                 (self.pending, self.failed) = (None, None);
-                self.completed = Some(CompletedBackup { node, at, index, bytes });
+                self.completed = Some(CompletedBackup { node, at: now, index, bytes });
             }
-            BackupChange::Report(pending, Err(reason)) => self.fail(pending.node, at, reason),
+            BackupChange::Report(pending, Err(reason)) => self.fail(pending.node, now, reason),
         }
         true
     }
 
-    fn fail(&mut self, node: NodeId, at: Timestamp, mut reason: String) {
+    fn fail(&mut self, node: NodeId, now: Timestamp, mut reason: String) {
         while reason.len() > BACKUP_FAILURE_BYTES_MAX {
             reason.pop();
         }
-        let before = self.failed.as_ref().map_or(0, |failed| failed.consecutive);
+        let failures = self.failed.as_ref().map_or(0, |failed| failed.consecutive);
         self.pending = None;
         self.failed =
-            Some(FailedBackup { node, at, reason, consecutive: before.saturating_add(1) });
+            Some(FailedBackup { node, at: now, reason, consecutive: failures.saturating_add(1) });
     }
 
     /// Returns when the next backup is due, or `None` if there is no schedule.
@@ -189,9 +189,9 @@ impl Backups {
         let every_ns = self.schedule.as_ref()?.every_secs.saturating_mul(NS);
         if let Some(failed) = &self.failed {
             // Back off exponentially, up to the normal backup interval.
-            let doubled =
+            let factor =
                 1_u64.checked_shl(failed.consecutive.saturating_sub(1)).unwrap_or(u64::MAX);
-            let wait_ns = BACKUP_RETRY_SECS.saturating_mul(NS).saturating_mul(doubled);
+            let wait_ns = BACKUP_RETRY_SECS.saturating_mul(NS).saturating_mul(factor);
             return Some(failed.at.plus(wait_ns.min(every_ns)));
         }
         Some(self.completed.map_or(self.set_at, |completed| completed.at.plus(every_ns)))
@@ -203,8 +203,8 @@ impl Backups {
         let every_secs = self.schedule.as_ref()?.every_secs;
         let since = self.completed.map_or(self.set_at, |completed| completed.at.max(self.set_at));
         let due = since.plus(every_secs.saturating_mul(NS));
-        let late = now.secs().saturating_sub(due.secs());
-        (late > BACKUP_LATE_SECS.max(every_secs)).then_some(late)
+        let late_secs = now.secs().saturating_sub(due.secs());
+        (late_secs > BACKUP_LATE_SECS.max(every_secs)).then_some(late_secs)
     }
 
     /// Returns the manager that should take a backup now, if any. Followers are preferred because
@@ -215,15 +215,15 @@ impl Backups {
         }
         if let Some(pending) = self.pending
             && now < pending.at.plus(BACKUP_TIMEOUT_SECS.saturating_mul(NS))
-            && ready.iter().any(|one| one.node == pending.node)
+            && ready.iter().any(|candidate| candidate.node == pending.node)
         {
             return None;
         }
-        let gave_none = self.pending.map(|pending| pending.node);
-        let last = || self.failed.as_ref().map(|failed| failed.node);
-        let failed = gave_none.or_else(last);
-        let rank = |one: &&Candidate| (Some(one.node) == failed, one.is_leader, one.node);
-        ready.iter().min_by_key(rank).map(|one| one.node)
+        let unresponsive = self.pending.map(|pending| pending.node);
+        let last_failed = || self.failed.as_ref().map(|failed| failed.node);
+        let failed = unresponsive.or_else(last_failed);
+        let rank = |candidate: &&Candidate| (Some(candidate.node) == failed, candidate.is_leader, candidate.node);
+        ready.iter().min_by_key(rank).map(|candidate| candidate.node)
     }
 }
 
@@ -260,52 +260,52 @@ mod tests {
         type Change = fn(&mut Schedule);
         let rows: [(Change, Option<ScheduleError>); 15] = [
             (|_| {}, None),
-            (|one| one.every_secs = 2, None),
-            (|one| one.every_secs = 1, Some(ScheduleError::Every(1))),
-            (|one| one.every_secs = BACKUP_EVERY_SECS_MAX, None),
-            (|one| one.every_secs = u64::MAX, Some(ScheduleError::Every(u64::MAX))),
-            (|one| one.keep = 1_000, None),
-            (|one| one.keep = 1_001, Some(ScheduleError::Keep(1_001))),
-            (|one| one.keep = 0, Some(ScheduleError::Keep(0))),
-            (|one| one.recipients.clear(), Some(ScheduleError::Recipients(0))),
-            (|one| one.recipients = vec!["age1x".into(); 100], None),
+            (|schedule| schedule.every_secs = 2, None),
+            (|schedule| schedule.every_secs = 1, Some(ScheduleError::Every(1))),
+            (|schedule| schedule.every_secs = BACKUP_EVERY_SECS_MAX, None),
+            (|schedule| schedule.every_secs = u64::MAX, Some(ScheduleError::Every(u64::MAX))),
+            (|schedule| schedule.keep = 1_000, None),
+            (|schedule| schedule.keep = 1_001, Some(ScheduleError::Keep(1_001))),
+            (|schedule| schedule.keep = 0, Some(ScheduleError::Keep(0))),
+            (|schedule| schedule.recipients.clear(), Some(ScheduleError::Recipients(0))),
+            (|schedule| schedule.recipients = vec!["age1x".into(); 100], None),
             (
-                |one| one.recipients = vec!["age1x".into(); 101],
+                |schedule| schedule.recipients = vec!["age1x".into(); 101],
                 Some(ScheduleError::Recipients(101)),
             ),
-            (|one| one.dir = "b".into(), Some(ScheduleError::Dir)),
-            (|one| one.dir = "/b\n".into(), Some(ScheduleError::Dir)),
-            (|one| one.dir = "/".repeat(2_048), None),
-            (|one| one.dir = "/".repeat(2_049), Some(ScheduleError::Dir)),
+            (|schedule| schedule.dir = "b".into(), Some(ScheduleError::Dir)),
+            (|schedule| schedule.dir = "/b\n".into(), Some(ScheduleError::Dir)),
+            (|schedule| schedule.dir = "/".repeat(2_048), None),
+            (|schedule| schedule.dir = "/".repeat(2_049), Some(ScheduleError::Dir)),
         ];
-        for (change, refused) in rows {
-            let mut one = schedule(3_600);
-            change(&mut one);
-            assert_eq!(one.clone().parse().err(), refused, "{one:?}");
+        for (change, expected) in rows {
+            let mut candidate = schedule(3_600);
+            change(&mut candidate);
+            assert_eq!(candidate.clone().parse().err(), expected, "{candidate:?}");
         }
     }
 
     #[test]
     fn partial_update_keeps_unset_fields() {
         let before = Some(schedule(3_600));
-        let none = ScheduleChange::default;
+        let unchanged = ScheduleChange::default;
         let first = ScheduleChange {
             every_secs: Some(60),
             recipients: vec!["age1x".into()],
             dir: Some("/b".into()),
-            ..none()
+            ..unchanged()
         };
-        let less = ScheduleChange { every_secs: Some(0), ..none() };
-        let more = ScheduleChange { keep: Some(9), ..none() };
+        let disable = ScheduleChange { every_secs: Some(0), ..unchanged() };
+        let keep_more = ScheduleChange { keep: Some(9), ..unchanged() };
         for (change, before, expected) in [
-            (none(), None, Err(ScheduleError::NotScheduled)),
-            (more.clone(), None, Err(ScheduleError::NotScheduled)),
-            (less.clone(), None, Ok(None)),
-            (less, before.clone(), Ok(None)),
+            (unchanged(), None, Err(ScheduleError::NotScheduled)),
+            (keep_more.clone(), None, Err(ScheduleError::NotScheduled)),
+            (disable.clone(), None, Ok(None)),
+            (disable, before.clone(), Ok(None)),
             (first.clone(), None, Ok(Some(schedule(60)))),
             (first, before.clone(), Ok(Some(schedule(60)))),
-            (none(), before.clone(), Ok(before.clone())),
-            (more, before, Ok(Some(Schedule { keep: 9, ..schedule(3_600) }))),
+            (unchanged(), before.clone(), Ok(before.clone())),
+            (keep_more, before, Ok(Some(Schedule { keep: 9, ..schedule(3_600) }))),
         ] {
             let description = format!("{change:?} of {before:?}");
             assert_eq!(change.of(before), expected, "{description}");
@@ -318,18 +318,18 @@ mod tests {
         assert_eq!((backups.due_at(), backups.next(at(9), &ready())), (None, None));
         assert!(!backups.step(at(9), BackupChange::Request(node(2))), "there is no schedule");
         assert!(backups.step(at(10), BackupChange::Set(Some(schedule(100)))));
-        let maker = backups.next(at(10), &ready()).unwrap();
-        assert_eq!(maker, node(2), "a follower is preferred");
-        backups.step(at(11), BackupChange::Request(maker));
-        let pending = PendingBackup { node: maker, at: at(11) };
+        let manager = backups.next(at(10), &ready()).unwrap();
+        assert_eq!(manager, node(2), "a follower is preferred");
+        backups.step(at(11), BackupChange::Request(manager));
+        let pending = PendingBackup { node: manager, at: at(11) };
         assert_eq!((backups.pending, backups.next(at(12), &ready())), (Some(pending), None));
-        let other = PendingBackup { node: maker, at: at(5) };
+        let stale = PendingBackup { node: manager, at: at(5) };
         assert!(
-            !backups.step(at(12), BackupChange::Report(other, Ok((1, 1)))),
+            !backups.step(at(12), BackupChange::Report(stale, Ok((1, 1)))),
             "a stale report is ignored"
         );
         assert!(backups.step(at(13), BackupChange::Report(pending, Ok((40, 900)))));
-        let completed = CompletedBackup { node: maker, at: at(13), index: 40, bytes: 900 };
+        let completed = CompletedBackup { node: manager, at: at(13), index: 40, bytes: 900 };
         assert_eq!((backups.completed, backups.pending), (Some(completed), None));
         assert!(!backups.step(at(14), BackupChange::Report(pending, Ok((40, 900)))), "duplicate");
         assert_eq!(backups.next(at(112), &ready()), None);
@@ -354,8 +354,8 @@ mod tests {
             Some(node(1)),
             "the leader is chosen if no follower is available"
         );
-        let late = at(BACKUP_TIMEOUT_SECS);
-        assert_eq!(backups.next(late, &ready()), Some(node(3)), "the backup timed out");
+        let timeout = at(BACKUP_TIMEOUT_SECS);
+        assert_eq!(backups.next(timeout, &ready()), Some(node(3)), "the backup timed out");
         let mut waits = Vec::new();
         let mut now = 0;
         for _ in 0..9 {
@@ -383,10 +383,10 @@ mod tests {
         let pending = backups.pending.unwrap();
         backups.step(at(2_101), BackupChange::Report(pending, Ok((1, 1))));
         assert_eq!(backups.late_secs(at(2_102)), None);
-        let long = "\u{e9}".repeat(BACKUP_FAILURE_BYTES_MAX);
+        let long_reason = "\u{e9}".repeat(BACKUP_FAILURE_BYTES_MAX);
         backups.step(at(3_200), BackupChange::Request(node(1)));
         let pending = backups.pending.unwrap();
-        backups.step(at(3_200), BackupChange::Report(pending, Err(long)));
+        backups.step(at(3_200), BackupChange::Report(pending, Err(long_reason)));
         assert_eq!(backups.failed.unwrap().reason.len(), BACKUP_FAILURE_BYTES_MAX);
     }
 

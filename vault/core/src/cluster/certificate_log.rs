@@ -26,17 +26,17 @@ impl<'a> CertificateLog<'a> {
     }
 
     /// Builds the log from the state plus the records found in the audit log.
-    pub fn with_audit(issued: &'a Issued, mut known: Records) -> Self {
-        let kept: Records =
+    pub fn with_audit(issued: &'a Issued, mut records: Records) -> Self {
+        let recent: Records =
             issued.kept().map(|record| (record.number, Arc::clone(record))).collect();
-        let changed = kept
+        let changed = recent
             .iter()
-            .find(|(number, record)| known.get(number).is_some_and(|other| other != *record));
+            .find(|(number, record)| records.get(number).is_some_and(|other| other != *record));
         let changed = changed.map(|(number, _)| *number);
-        known.extend(kept);
+        records.extend(recent);
         // Ignore records that are newer than this view of the state.
-        known.retain(|number, _| *number <= issued.count());
-        Self { issued, known, changed }
+        records.retain(|number, _| *number <= issued.count());
+        Self { issued, known: records, changed }
     }
 
     /// Returns whether a page can be served from the available records. It can if there are at
@@ -75,12 +75,12 @@ impl<'a> CertificateLog<'a> {
 
 /// Returns the newest records, back to the most recent gap. Earlier records may be missing because
 /// they predate this manager or were dropped from its audit log.
-fn unbroken(known: &Records, count: u64) -> impl Iterator<Item = &Record> {
+fn unbroken(records: &Records, count: u64) -> impl Iterator<Item = &Record> {
     let expected = (1..=count).rev();
     let run =
-        known.values().rev().zip(expected).take_while(|(record, next)| record.number == *next);
-    let others = known.len().saturating_sub(run.count());
-    known.values().skip(others).map(|record| &**record)
+        records.values().rev().zip(expected).take_while(|(record, next)| record.number == *next);
+    let others = records.len().saturating_sub(run.count());
+    records.values().skip(others).map(|record| &**record)
 }
 
 #[cfg(test)]
@@ -101,9 +101,9 @@ mod tests {
             (&[1, 2], 4, &[]),
             (&[], 0, &[]),
         ] {
-            let known: Records = numbers.iter().copied().map(record).collect();
-            let found: Vec<_> = unbroken(&known, count).map(|record| record.number).collect();
-            assert_eq!(found, expected, "{numbers:?}");
+            let records: Records = numbers.iter().copied().map(record).collect();
+            let actual: Vec<_> = unbroken(&records, count).map(|record| record.number).collect();
+            assert_eq!(actual, expected, "{numbers:?}");
         }
     }
 }

@@ -26,14 +26,14 @@ impl ClockOffset {
 pub fn relative_to_median<K: Ord + Clone>(
     measured: &BTreeMap<K, ClockOffset>,
 ) -> BTreeMap<K, ClockOffset> {
-    let mut sorted: Vec<i64> = measured.values().map(|one| one.ahead_ns).collect();
+    let mut sorted: Vec<i64> = measured.values().map(|offset| offset.ahead_ns).collect();
     sorted.sort_unstable();
     let middle = sorted.len().div_euclid(2);
     let reference =
         if sorted.len() < 3 { 0 } else { sorted.get(middle).copied().unwrap_or_default() };
-    let shifted = measured.iter().map(|(key, one)| {
-        let ahead_ns = one.ahead_ns.saturating_sub(reference);
-        (key.clone(), ClockOffset { ahead_ns, ..*one })
+    let shifted = measured.iter().map(|(key, offset)| {
+        let ahead_ns = offset.ahead_ns.saturating_sub(reference);
+        (key.clone(), ClockOffset { ahead_ns, ..*offset })
     });
     shifted.collect()
 }
@@ -51,17 +51,17 @@ mod tests {
 
     #[test]
     fn outlier_clock_is_identified_even_if_local() {
-        let against = |rows: &[(u8, i64)]| {
-            let one = |(key, secs): &(u8, i64)| {
+        let relative_secs = |rows: &[(u8, i64)]| {
+            let to_offset = |(key, secs): &(u8, i64)| {
                 (*key, ClockOffset { ahead_ns: *secs * 1_000_000_000, within_ns: 7 })
             };
-            let shifted = relative_to_median(&rows.iter().map(one).collect());
-            let secs = |(key, one): (u8, ClockOffset)| (key, one.ahead_ns / 1_000_000_000);
-            shifted.into_iter().map(secs).collect::<Vec<_>>()
+            let shifted = relative_to_median(&rows.iter().map(to_offset).collect());
+            let to_secs = |(key, offset): (u8, ClockOffset)| (key, offset.ahead_ns / 1_000_000_000);
+            shifted.into_iter().map(to_secs).collect::<Vec<_>>()
         };
-        assert_eq!(against(&[(0, 0), (1, 20), (2, 20)]), [(0, -20), (1, 0), (2, 0)]);
-        assert_eq!(against(&[(0, 0), (1, 0), (2, -9)]), [(0, 0), (1, 0), (2, -9)]);
-        assert_eq!(against(&[(0, 0), (1, 20)]), [(0, 0), (1, 20)]);
-        assert_eq!(against(&[]), []);
+        assert_eq!(relative_secs(&[(0, 0), (1, 20), (2, 20)]), [(0, -20), (1, 0), (2, 0)]);
+        assert_eq!(relative_secs(&[(0, 0), (1, 0), (2, -9)]), [(0, 0), (1, 0), (2, -9)]);
+        assert_eq!(relative_secs(&[(0, 0), (1, 20)]), [(0, 0), (1, 20)]);
+        assert_eq!(relative_secs(&[]), []);
     }
 }

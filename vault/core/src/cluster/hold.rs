@@ -144,8 +144,8 @@ impl Rewind {
     }
 
     /// Moves the time of an event that would otherwise lie in the future.
-    pub(crate) fn event(&self, at: Timestamp) -> Timestamp {
-        if at > self.to { at.minus(self.from.since(self.to)).min(self.to) } else { at }
+    pub(crate) fn event(&self, time: Timestamp) -> Timestamp {
+        if time > self.to { time.minus(self.from.since(self.to)).min(self.to) } else { time }
     }
 
     /// Like `event`, for Unix seconds.

@@ -62,8 +62,8 @@ impl JoinTokenStatus {
 }
 
 impl fmt::Display for JoinTokenStatus {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str(match self {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::Valid => "good",
             Self::Expired => "expired",
             Self::UsedUp => "used up",
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn token_is_valid_until_expired_used_up_or_revoked() {
         let at = Timestamp::from_nanos;
-        let good = Token {
+        let valid = Token {
             id: TokenId::from_entropy([1; 17]),
             role: Role::Worker,
             digest: TokenDigest([1; 32]),
@@ -116,20 +116,20 @@ mod tests {
             revoked_at: None,
             returning: None,
         };
-        let endless = Token { expires_at: None, uses_max: None, uses: u32::MAX, ..good };
-        let used = Token { uses: 2, ..good };
+        let unlimited = Token { expires_at: None, uses_max: None, uses: u32::MAX, ..valid };
+        let used = Token { uses: 2, ..valid };
         let revoked = Token { revoked_at: Some(at(70)), ..used };
-        for (token, now, status, ended) in [
-            (&good, 99, JoinTokenStatus::Valid, None),
-            (&good, 100, JoinTokenStatus::Expired, Some(100)),
-            (&endless, u64::MAX, JoinTokenStatus::Valid, None),
+        for (token, now, status, ended_at) in [
+            (&valid, 99, JoinTokenStatus::Valid, None),
+            (&valid, 100, JoinTokenStatus::Expired, Some(100)),
+            (&unlimited, u64::MAX, JoinTokenStatus::Valid, None),
             (&used, 60, JoinTokenStatus::UsedUp, Some(50)),
             (&revoked, 60, JoinTokenStatus::Revoked, Some(70)),
         ] {
             assert_eq!(token.status(at(now)), status, "{now}");
-            assert_eq!(token.ended_at(at(now)), ended.map(at), "{now}");
+            assert_eq!(token.ended_at(at(now)), ended_at.map(at), "{now}");
         }
-        let words = JoinTokenStatus::NUMBERS.map(|(status, _)| status.to_string());
-        assert_eq!(words, ["good", "expired", "used up", "revoked"]);
+        let labels = JoinTokenStatus::NUMBERS.map(|(status, _)| status.to_string());
+        assert_eq!(labels, ["good", "expired", "used up", "revoked"]);
     }
 }

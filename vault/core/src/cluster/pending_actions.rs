@@ -28,7 +28,7 @@ impl PendingActions {
 
     /// Records that a root CA rotation has completed.
     pub(crate) fn root_changed(&mut self, rotation: u64) {
-        self.root_rotation = self.root_rotation.filter(|wanted| rotation < *wanted);
+        self.root_rotation = self.root_rotation.filter(|required| rotation < *required);
     }
 
     /// Records that a new data key is in use, completing the listed actions.
@@ -54,8 +54,8 @@ impl PendingActions {
     /// Returns the pending actions that would be completed by generating a new data key now.
     /// `is_locked` indicates whether the managers' disks are locked.
     pub fn due_keys(&self, is_locked: bool) -> Vec<u64> {
-        let locked = self.key_after_lock.filter(|_| is_locked);
-        let mut due: Vec<_> = self.key_after_loss.into_iter().chain(locked).collect();
+        let after_lock = self.key_after_lock.filter(|_| is_locked);
+        let mut due: Vec<_> = self.key_after_loss.into_iter().chain(after_lock).collect();
         due.dedup();
         due
     }
@@ -77,9 +77,9 @@ mod tests {
             "the former manager could decrypt the new token"
         );
         // Another manager leaves while the key is being generated.
-        let made_for = actions.due_keys(false);
+        let fulfilled = actions.due_keys(false);
         actions.after_loss(7, 2);
-        actions.key_changed(&made_for);
+        actions.key_changed(&fulfilled);
         assert_eq!(actions.key_after_loss, Some(7));
         actions.key_changed(&actions.due_keys(false));
         assert!(actions.is_token_due());

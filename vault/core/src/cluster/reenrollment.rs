@@ -26,7 +26,7 @@ pub fn may_reenroll(
 ) -> Result<(), ReenrollmentExpired> {
     let expiry_secs = node.certificate_expiry_secs;
     let is_within = |from_secs: u64| now_secs <= from_secs.saturating_add(REENROLL_GRACE_SECS);
-    let may = match node.role {
+    let is_allowed = match node.role {
         _ if now_secs <= expiry_secs.max(node.trust.rejoin_deadline_secs) => true,
         Role::Worker => is_within(expiry_secs.max(resumed_at_secs)),
         // A manager holds every secret. If the rest of the cluster stayed up, an operator must
@@ -34,7 +34,7 @@ pub fn may_reenroll(
         Role::Manager => resumed_at_secs > expiry_secs && is_within(resumed_at_secs),
     };
     let late_secs = now_secs.saturating_sub(expiry_secs);
-    if may { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) }
+    if is_allowed { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) }
 }
 
 #[cfg(test)]
@@ -48,36 +48,36 @@ mod tests {
     #[test]
     fn node_reenrolls_automatically_within_the_grace_period() {
         use Role::{Manager, Worker};
-        let end = 1_000 * DAY;
+        let expiry = 1_000 * DAY;
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
             unreachable!()
         };
-        for (role, woke, allowed, now, may) in [
+        for (role, resumed_at, deadline, now, is_allowed) in [
             // The certificate has not expired; only the root CA changed.
-            (Worker, 0, 0, end, true),
-            (Manager, 0, 0, end, true),
-            (Worker, 0, 0, end + 30 * DAY, true),
-            (Worker, 0, 0, end + 30 * DAY + 1, false),
-            (Manager, 0, 0, end + 1, false),
+            (Worker, 0, 0, expiry, true),
+            (Manager, 0, 0, expiry, true),
+            (Worker, 0, 0, expiry + 30 * DAY, true),
+            (Worker, 0, 0, expiry + 30 * DAY + 1, false),
+            (Manager, 0, 0, expiry + 1, false),
             // The whole cluster was down.
-            (Worker, end + 300 * DAY, 0, end + 330 * DAY, true),
-            (Worker, end + 300 * DAY, 0, end + 331 * DAY, false),
-            (Manager, end + 300 * DAY, 0, end + 330 * DAY, true),
-            (Manager, end + 300 * DAY, 0, end + 331 * DAY, false),
+            (Worker, expiry + 300 * DAY, 0, expiry + 330 * DAY, true),
+            (Worker, expiry + 300 * DAY, 0, expiry + 331 * DAY, false),
+            (Manager, expiry + 300 * DAY, 0, expiry + 330 * DAY, true),
+            (Manager, expiry + 300 * DAY, 0, expiry + 331 * DAY, false),
             // The cluster came back before this node's certificate expired.
-            (Manager, end - 1, 0, end + 1, false),
-            (Manager, end, 0, end + 1, false),
+            (Manager, expiry - 1, 0, expiry + 1, false),
+            (Manager, expiry, 0, expiry + 1, false),
             // An operator approved the re-enrollment.
-            (Manager, 0, end + 99 * DAY, end + 99 * DAY, true),
-            (Worker, 0, end + 99 * DAY, end + 99 * DAY + 1, false),
+            (Manager, 0, expiry + 99 * DAY, expiry + 99 * DAY, true),
+            (Worker, 0, expiry + 99 * DAY, expiry + 99 * DAY + 1, false),
         ] {
-            let mut node = Node { role, certificate_expiry_secs: end, ..first.node.clone() };
-            node.trust.rejoin_deadline_secs = allowed;
-            let said = may_reenroll(&node, woke, now);
-            let late_secs = now.saturating_sub(end);
+            let mut node = Node { role, certificate_expiry_secs: expiry, ..first.node.clone() };
+            node.trust.rejoin_deadline_secs = deadline;
+            let result = may_reenroll(&node, resumed_at, now);
+            let late_secs = now.saturating_sub(expiry);
             let expected =
-                if may { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) };
-            assert_eq!(said, expected, "{role:?} {woke} {allowed} {now}");
+                if is_allowed { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) };
+            assert_eq!(result, expected, "{role:?} {resumed_at} {deadline} {now}");
         }
     }
 }

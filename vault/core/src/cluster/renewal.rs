@@ -13,8 +13,8 @@ pub struct Renewals(BTreeMap<NodeId, (u64, u32)>);
 impl Renewals {
     /// Returns whether a node may renew its certificate now.
     pub fn may(&self, node: NodeId, now_secs: u64) -> bool {
-        let lately = self.0.get(&node).filter(|(since, _)| is_recent(*since, now_secs));
-        lately.is_none_or(|(_, count)| *count < RENEWALS_MAX)
+        let recent = self.0.get(&node).filter(|(since, _)| is_recent(*since, now_secs));
+        recent.is_none_or(|(_, count)| *count < RENEWALS_MAX)
     }
 
     /// Records a renewal.
@@ -38,12 +38,12 @@ mod tests {
     fn renewals_are_rate_limited_per_node() {
         let mut renewals = Renewals::default();
         let node = |n| NodeId::from_entropy([n; 17]);
-        let mut given = 0;
+        let mut granted = 0;
         while renewals.may(node(1), 100) {
             renewals.count(node(1), 100);
-            given += 1;
+            granted += 1;
         }
-        assert_eq!(given, RENEWALS_MAX);
+        assert_eq!(granted, RENEWALS_MAX);
         assert!(renewals.may(node(2), 100));
         assert!(!renewals.may(node(1), 99 + RENEWALS_WINDOW_SECS));
         assert!(renewals.may(node(1), 100 + RENEWALS_WINDOW_SECS));

@@ -33,7 +33,7 @@ impl Settings {
 
     /// Returns the number of tasks to keep for each slot, including the current one.
     pub fn tasks_kept(&self) -> usize {
-        self.task_history.and_then(|kept| usize::try_from(kept).ok()).unwrap_or(TASK_HISTORY)
+        self.task_history.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(TASK_HISTORY)
     }
 }
 
@@ -76,15 +76,15 @@ impl SettingsChange {
         labels: Option<BTreeMap<String, String>>,
         force_rotate: Option<u64>,
     ) -> Result<Self, SettingsError> {
-        let bounded = |asked: i64| {
-            let kept = u32::try_from(asked).ok().filter(|kept| *kept <= TASK_HISTORY_MAX);
-            kept.ok_or(SettingsError::TaskHistory(asked))
+        let check_limit = |requested: i64| {
+            let limit = u32::try_from(requested).ok().filter(|limit| *limit <= TASK_HISTORY_MAX);
+            limit.ok_or(SettingsError::TaskHistory(requested))
         };
         match cert_expiry_secs {
             Some(secs) if secs < LIFETIME_MIN_SECS => Err(SettingsError::ShortExpiry),
             Some(secs) if secs > CERTIFICATE_LIFETIME_SECS_MAX => Err(SettingsError::LongExpiry),
             Some(_) | None => Ok(Self {
-                task_history: task_history.map(bounded).transpose()?,
+                task_history: task_history.map(check_limit).transpose()?,
                 cert_expiry_secs,
                 labels: labels.map(Labels::parse).transpose()?,
                 force_rotate,

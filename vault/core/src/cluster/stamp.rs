@@ -107,8 +107,8 @@ impl Stamper {
         let course = self.course(local.steady_ns);
         let mut clocks = self.voters_clocks(local);
         let voters = self.other_voters.len().saturating_add(self.is_voter.into());
-        let behind = clocks.partition_point(|clock| *clock < course);
-        self.set_slowed(behind > voters / 2, Reading { wall: course, ..local });
+        let behind_count = clocks.partition_point(|clock| *clock < course);
+        self.set_slowed(behind_count > voters / 2, Reading { wall: course, ..local });
         let reached = clocks.iter().rev().nth(voters / 2).copied();
         let target = match reached {
             // No cluster has been created yet, or this manager has not received its state.
@@ -118,8 +118,8 @@ impl Stamper {
             reached => reached,
         };
         // Prefer the local clock when it agrees, because the others are known only approximately.
-        let target = target.map(|at| if is_near(at, local.wall) { local.wall } else { at });
-        let stamp = target.map_or(course, |at| at.max(course));
+        let target = target.map(|time| if is_near(time, local.wall) { local.wall } else { time });
+        let stamp = target.map_or(course, |time| time.max(course));
         let is_unsure = reached.is_none() && !self.has_resumed;
 
         // The cluster's time breaks a tie, such as between the clocks of two managers.
@@ -182,8 +182,8 @@ impl Stamper {
 /// Returns the time at which a cluster resumes after an outage: the median of the clocks that are
 /// not behind its last timestamp, or the earlier of the middle two.
 fn resumed_at(sorted_clocks: &[Timestamp], last: Timestamp) -> Option<Timestamp> {
-    let behind = sorted_clocks.partition_point(|clock| last.since(*clock) > CLOCK_WRONG_NS);
-    let plausible = sorted_clocks.get(behind..)?;
+    let behind_count = sorted_clocks.partition_point(|clock| last.since(*clock) > CLOCK_WRONG_NS);
+    let plausible = sorted_clocks.get(behind_count..)?;
     plausible.get(plausible.len().saturating_sub(1) / 2).copied()
 }
 

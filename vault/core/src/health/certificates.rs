@@ -6,11 +6,11 @@ use crate::time::approximate;
 
 /// Returns a worker's warning about the services and volumes whose certificates have expired on it.
 pub fn expired_here(holders: &[String]) -> Option<Warning> {
-    let named = first_of(holders, SERVICES_SHOWN);
+    let list = first_of(holders, SERVICES_SHOWN);
     (!holders.is_empty()).then(|| {
         warning(
             false,
-            format!("these services or volumes hold an expired certificate on this node: {named}"),
+            format!("these services or volumes hold an expired certificate on this node: {list}"),
             "certificates are renewed once this node reaches the managers; check its connection and its clock",
             Topic::listing("certificates-expired", holders),
         )
@@ -18,69 +18,69 @@ pub fn expired_here(holders: &[String]) -> Option<Warning> {
 }
 
 /// Adds the warnings. None is urgent, because the cluster itself does not use these certificates.
-pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
-    if let Some(first) = troubles.failing.first() {
-        let named = first_of(&troubles.failing, SERVICES_SHOWN);
-        all.push(warning(
+pub(super) fn warn(problems: &CertificateTroubles, warnings: &mut Vec<Warning>) {
+    if let Some(first) = problems.failing.first() {
+        let list = first_of(&problems.failing, SERVICES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("certificates for these services are not being renewed or reloaded: {named}"),
+            format!("certificates for these services are not being renewed or reloaded: {list}"),
             format!("see why, and when they expire: coffer cert ps {first}"),
-            Topic::listing("certificates-failing", &troubles.failing),
+            Topic::listing("certificates-failing", &problems.failing),
         ));
     }
-    if !troubles.unloaded.is_empty() {
-        let named = first_of(&troubles.unloaded, SERVICES_SHOWN);
-        all.push(warning(
+    if !problems.unloaded.is_empty() {
+        let list = first_of(&problems.unloaded, SERVICES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("these services or volumes may still be using an expiring or revoked certificate: {named}"),
+            format!("these services or volumes may still be using an expiring or revoked certificate: {list}"),
             "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
-            Topic::listing("certificates-not-loaded", &troubles.unloaded),
+            Topic::listing("certificates-not-loaded", &problems.unloaded),
         ));
     }
-    if !troubles.cut_off.is_empty() {
+    if !problems.cut_off.is_empty() {
         let holders: Vec<_> =
-            troubles.cut_off.iter().map(|(service, node)| format!("{service} on {node}")).collect();
-        let named = first_of(&holders, SERVICES_SHOWN);
-        all.push(warning(
+            problems.cut_off.iter().map(|(service, node)| format!("{service} on {node}")).collect();
+        let list = first_of(&holders, SERVICES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("these may still be running with an expired certificate, on nodes that are down: {named}"),
+            format!("these may still be running with an expired certificate, on nodes that are down: {list}"),
             "reconnect those nodes so that they can renew. If one is gone for good, remove it with coffer node rm",
             Topic::listing("certificates-cut-off", &holders),
         ));
     }
-    if !troubles.overdue.is_empty() {
-        let names: Vec<_> = troubles.overdue.iter().map(|(_, name)| name.clone()).collect();
-        let named = first_of(&names, CERTIFICATES_SHOWN);
-        all.push(warning(
+    if !problems.overdue.is_empty() {
+        let names: Vec<_> = problems.overdue.iter().map(|(_, name)| name.clone()).collect();
+        let list = first_of(&names, CERTIFICATES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("certificates for these names expire soon and have not been renewed: {named}"),
+            format!("certificates for these names expire soon and have not been renewed: {list}"),
             "find their holders with coffer cert ls; then renew them, or revoke those that are no longer needed",
             Topic::listing("certificates-overdue", &names),
         ));
     }
-    if let Some(left) = troubles.ca_left_secs {
-        let when = if left == 0 {
+    if let Some(left_secs) = problems.ca_left_secs {
+        let status = if left_secs == 0 {
             "has expired".to_owned()
         } else {
-            format!("expires in {}", approximate(left))
+            format!("expires in {}", approximate(left_secs))
         };
-        all.push(warning(
+        warnings.push(warning(
             false,
-            format!("the signing CA for workloads {when}"),
+            format!("the signing CA for workloads {status}"),
             "install a new one with coffer cert ca import, or run: coffer cert ca rotate --root",
             Topic::of("workload-ca-expiry"),
         ));
     }
-    if troubles.is_ca_known_to_former {
-        all.push(warning(
+    if problems.is_ca_known_to_former {
+        warnings.push(warning(
             false,
             "anyone with a former manager's disk can sign certificates for workloads",
             "complete a rotation (coffer cert ca rotate --root), or import a new CA and have the old one revoked",
             Topic::of("workload-ca-exposed"),
         ));
     }
-    if troubles.is_rotation_stalled {
-        all.push(warning(
+    if problems.is_rotation_stalled {
+        warnings.push(warning(
             false,
             "a new root for workloads has been waiting for over a day",
             "see what it is waiting for: coffer cert ca",

@@ -11,62 +11,62 @@ const NAMES_SHOWN: usize = 10;
 
 /// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
 /// of the managers.
-pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
-    if !troubles.down_workers.is_empty() {
-        let named = first_of(&troubles.down_workers, NAMES_SHOWN);
-        all.push(warning(
+pub(super) fn warn(problems: &DeliveryTroubles, warnings: &mut Vec<Warning>) {
+    if !problems.down_workers.is_empty() {
+        let list = first_of(&problems.down_workers, NAMES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("these workers are down and cannot receive rotations: {named}"),
+            format!("these workers are down and cannot receive rotations: {list}"),
             "start cofferd on those nodes; if a node is gone for good, run: coffer node rm NODE",
-            Topic::listing("workers-down", &troubles.down_workers),
+            Topic::listing("workers-down", &problems.down_workers),
         ));
     }
-    if let Some((class, first)) = troubles.lagging.first() {
-        all.push(warning(
+    if let Some((class, first)) = problems.lagging.first() {
+        warnings.push(warning(
             false,
-            format!("old versions are still in use: {}", objects(&troubles.lagging)),
+            format!("old versions are still in use: {}", objects(&problems.lagging)),
             format!("see what still uses them, and why: coffer {class} versions {}", quoted(first)),
-            Topic::listing("old-versions", names(&troubles.lagging)),
+            Topic::listing("old-versions", names(&problems.lagging)),
         ));
     }
-    if let Some((class, first)) = troubles.failed_canaries.first() {
-        all.push(warning(
+    if let Some((class, first)) = problems.failed_canaries.first() {
+        warnings.push(warning(
             false,
-            format!("the last canary failed: {}", objects(&troubles.failed_canaries)),
+            format!("the last canary failed: {}", objects(&problems.failed_canaries)),
             format!("see why: coffer {class} inspect --pretty {}; then rotate again, or destroy that version", quoted(first)),
-            Topic::listing("canaries-failed", names(&troubles.failed_canaries)),
+            Topic::listing("canaries-failed", names(&problems.failed_canaries)),
         ));
     }
-    if let Some(first) = troubles.slow_to_stop.first() {
-        let named = first_of(&troubles.slow_to_stop, NAMES_SHOWN);
-        all.push(warning(
+    if let Some(first) = problems.slow_to_stop.first() {
+        let list = first_of(&problems.slow_to_stop, NAMES_SHOWN);
+        warnings.push(warning(
             false,
             format!(
-                "these services have tasks that are still running after being told to stop: {named}"
+                "these services have tasks that are still running after being told to stop: {list}"
             ),
             format!(
                 "wait for their stop grace period, or kill them now: coffer service kill {first}"
             ),
-            Topic::listing("tasks-not-stopping", &troubles.slow_to_stop),
+            Topic::listing("tasks-not-stopping", &problems.slow_to_stop),
         ));
     }
-    if let Some(first) = troubles.failed_restarts.first() {
-        let named = first_of(&troubles.failed_restarts, NAMES_SHOWN);
-        all.push(warning(
+    if let Some(first) = problems.failed_restarts.first() {
+        let list = first_of(&problems.failed_restarts, NAMES_SHOWN);
+        warnings.push(warning(
             false,
-            format!("a failure has paused the restarts after a rotation for these volumes: {named}"),
+            format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
             format!(
                 "see what failed: coffer volume ps {first}; then restart the failed container or unit, or roll the secret back"
             ),
-            Topic::listing("restarts-paused", &troubles.failed_restarts),
+            Topic::listing("restarts-paused", &problems.failed_restarts),
         ));
     }
 }
 
-fn objects(all: &[(Class, String)]) -> String {
-    first_of(&names(all), NAMES_SHOWN)
+fn objects(objects: &[(Class, String)]) -> String {
+    first_of(&names(objects), NAMES_SHOWN)
 }
 
-fn names(all: &[(Class, String)]) -> Vec<String> {
-    all.iter().map(|(class, name)| format!("{class} {name}")).collect()
+fn names(objects: &[(Class, String)]) -> Vec<String> {
+    objects.iter().map(|(class, name)| format!("{class} {name}")).collect()
 }

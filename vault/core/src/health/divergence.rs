@@ -16,10 +16,10 @@ pub struct StateDigest {
 }
 
 /// Warns if the reporting manager has stopped because its log conflicts with the leader's.
-pub(super) fn conflict(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn conflict(facts: &Facts, warnings: &mut Vec<Warning>) {
     let Some(index) = facts.conflict_index else { return };
     let name = &facts.hostname;
-    all.push(warning(
+    warnings.push(warning(
         true,
         format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
         format!(
@@ -31,7 +31,7 @@ pub(super) fn conflict(facts: &Facts, all: &mut Vec<Warning>) {
 }
 
 /// Warns if the managers' states differ at the log index for which most of them have a digest.
-pub(super) fn states(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn states(facts: &Facts, warnings: &mut Vec<Warning>) {
     let mut rounds = BTreeMap::<_, BTreeMap<&[u8], Vec<&ManagerFacts>>>::new();
     for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
         for StateDigest { index, version, digest } in &manager.digests {
@@ -44,11 +44,11 @@ pub(super) fn states(facts: &Facts, all: &mut Vec<Warning>) {
     let is_majority = |group: &Vec<&ManagerFacts>| {
         has_majority(group.iter().filter(|manager| manager.is_voter).count(), voters)
     };
-    let others = groups.values().filter(|group| !is_majority(group)).flatten();
-    let mut names: Vec<_> = others.map(|manager| manager.hostname.as_str()).collect();
+    let minority = groups.values().filter(|group| !is_majority(group)).flatten();
+    let mut names: Vec<_> = minority.map(|manager| manager.hostname.as_str()).collect();
     names.sort_unstable();
     if groups.values().any(is_majority) {
-        all.extend(names.into_iter().map(|name| {
+        warnings.extend(names.into_iter().map(|name| {
             warning(
                 true,
                 format!("the data of manager {name} differs from the other managers' at log index {index}"),
@@ -57,7 +57,7 @@ pub(super) fn states(facts: &Facts, all: &mut Vec<Warning>) {
             )
         }));
     } else {
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!("managers {} have different data at log index {index}, and no majority agrees", names.join(", ")),
             "run coffer backup save --stale -r RECIPIENT FILE on each, and compare their secrets. Then demote and promote each manager whose data is wrong",

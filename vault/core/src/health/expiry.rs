@@ -10,27 +10,27 @@ const HINT: &str = "store new values: coffer secret rotate [--expires DATE] NAME
 
 /// Adds the warnings. Neither is urgent, because one team's key must not make the cluster
 /// unhealthy.
-pub(super) fn warn(troubles: &ExpiryTroubles, all: &mut Vec<Warning>) {
-    if !troubles.expired.is_empty() {
-        let named = with_dates(&troubles.expired);
-        let topic = Topic::listing("secrets-expired", troubles.expired.iter().map(|one| &one.name));
-        all.push(warning(false, format!("these secrets have expired: {named}"), HINT, topic));
+pub(super) fn warn(problems: &ExpiryTroubles, warnings: &mut Vec<Warning>) {
+    if !problems.expired.is_empty() {
+        let list = with_dates(&problems.expired);
+        let topic = Topic::listing("secrets-expired", problems.expired.iter().map(|secret| &secret.name));
+        warnings.push(warning(false, format!("these secrets have expired: {list}"), HINT, topic));
     }
-    if !troubles.expiring.is_empty() {
-        let named = with_dates(&troubles.expiring);
+    if !problems.expiring.is_empty() {
+        let list = with_dates(&problems.expiring);
         let topic =
-            Topic::listing("secrets-expiring", troubles.expiring.iter().map(|one| &one.name));
-        all.push(warning(false, format!("these secrets expire soon: {named}"), HINT, topic));
+            Topic::listing("secrets-expiring", problems.expiring.iter().map(|secret| &secret.name));
+        warnings.push(warning(false, format!("these secrets expire soon: {list}"), HINT, topic));
     }
 }
 
 /// Lists the first secrets with their dates, followed by a count of the rest.
 fn with_dates(secrets: &[ExpiringSecret]) -> String {
-    let shown = secrets.iter().take(SECRETS_SHOWN);
-    let shown = shown.map(|one| format!("{} on {}", one.name, day(one.expires_at.secs())));
-    let shown = shown.collect::<Vec<_>>().join(", ");
+    let list = secrets.iter().take(SECRETS_SHOWN);
+    let list = list.map(|secret| format!("{} on {}", secret.name, day(secret.expires_at.secs())));
+    let list = list.collect::<Vec<_>>().join(", ");
     match secrets.len().saturating_sub(SECRETS_SHOWN) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
+        0 => list,
+        omitted => format!("{list} and {omitted} more"),
     }
 }

@@ -5,40 +5,40 @@ use crate::limits::{CAUGHT_UP_ENTRIES, STUCK_MS};
 use crate::node::membership::{MembershipView, Obstacle};
 use crate::node::peer_set::Exclusion;
 
-pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn consensus(facts: &Facts, warnings: &mut Vec<Warning>) {
     if facts.conflict_index.is_some() && facts.exclusion.is_none() {
         // The conflict has its own warning, and explains why this manager sees no leader.
         return;
     }
-    if let Some([one, other]) = &facts.dispute {
-        return all.push(warning(
+    if let Some([first, second]) = &facts.dispute {
+        return warnings.push(warning(
             true,
-            format!("the managers at {one} and {other} each report that the other was removed, so this one ignores both"),
+            format!("the managers at {first} and {second} each report that the other was removed, so this one ignores both"),
             "someone is using a removed manager's disk. Stop or block the machine that you removed, then restart cofferd here",
             Topic::on("managers-disagree", &facts.hostname),
         ));
     }
     match &facts.exclusion {
-        Some(Exclusion::Superseded(addr)) if facts.has_leader => all.push(warning(
+        Some(Exclusion::Superseded(addr)) if facts.has_leader => warnings.push(warning(
             true,
             format!("there are two clusters with this ID: a manager at {addr} continued without this one"),
             "keep one cluster; on each manager of the other, run coffer cluster leave --force, then join again",
             Topic::of("two-clusters"),
         )),
-        Some(Exclusion::Superseded(addr)) => all.push(warning(
+        Some(Exclusion::Superseded(addr)) => warnings.push(warning(
             true,
             format!("the other managers continued without this one: {addr} now belongs to a newer cluster"),
             "run coffer cluster leave --force on this node, then rejoin with the command that coffer cluster join-token manager prints on the new cluster",
             Topic::on("manager-superseded", &facts.hostname),
         )),
-        None if facts.has_leader && facts.has_failed_read => all.push(warning(
+        None if facts.has_leader && facts.has_failed_read => warnings.push(warning(
             true,
             "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
             "use another manager or --stale; if this persists, check this manager's disk and network",
             Topic::on("reads-failing", &facts.hostname),
         )),
         Some(Exclusion::Removed(_) | Exclusion::OldKey(_)) | None if facts.has_leader => {}
-        Some(Exclusion::OldKey(addr)) => all.push(warning(
+        Some(Exclusion::OldKey(addr)) => warnings.push(warning(
             true,
             format!("this manager has to rejoin: its disk is an old copy, with a key that the manager at {addr} no longer accepts"),
             format!(
@@ -47,13 +47,13 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             ),
             Topic::on("manager-outdated", &facts.hostname),
         )),
-        Some(Exclusion::Removed(addr)) => all.push(warning(
+        Some(Exclusion::Removed(addr)) => warnings.push(warning(
             true,
             format!("this manager was removed from the cluster, according to the manager at {addr}"),
             "confirm this with coffer node ls on a working manager; then run coffer cluster leave --force on this node, and join again",
             Topic::on("manager-removed", &facts.hostname),
         )),
-        None => all.push(warning(
+        None => warnings.push(warning(
             true,
             format!(
                 "{NO_LEADER}{}: changes fail, and so do reads without --stale",
@@ -72,12 +72,12 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
 fn missing(hostnames: &[String]) -> String {
     match hostnames {
         [] => String::new(),
-        [one] => format!(", and {one} is unreachable"),
-        several => format!(", and {} are unreachable", several.join(", ")),
+        [hostname] => format!(", and {hostname} is unreachable"),
+        hostnames => format!(", and {} are unreachable", hostnames.join(", ")),
     }
 }
 
-pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn managers(facts: &Facts, warnings: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     // A manager with a conflict reports that itself. Demoting it at once would erase its data.
     for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
@@ -86,7 +86,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             // Use the node ID in the hint, because a machine that was wiped and then rejoined
             // appears twice under the same hostname.
             let id = manager.node.map_or_else(|| name.clone(), |id| id.to_string());
-            all.push(warning(
+            warnings.push(warning(
                 true,
                 format!("manager {name} is unreachable"),
                 format!(
@@ -96,7 +96,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
                 Topic::on("manager-unreachable", name),
             ));
         } else if manager.is_voter && manager.stuck_ms >= Some(STUCK_MS) {
-            all.push(warning(
+            warnings.push(warning(
                 true,
                 format!("manager {name} responds, but is not catching up with the leader"),
                 format!("check the cofferd log on {name} and on the leader, and the disk and network of both"),
@@ -104,19 +104,19 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             ));
         } else if manager
             .matched
-            .is_some_and(|at| facts.last_index.saturating_sub(at) > CAUGHT_UP_ENTRIES)
+            .is_some_and(|matched| facts.last_index.saturating_sub(matched) > CAUGHT_UP_ENTRIES)
         {
-            let behind = facts.last_index.saturating_sub(manager.matched.unwrap_or(0));
-            all.push(warning(
+            let lag = facts.last_index.saturating_sub(manager.matched.unwrap_or(0));
+            warnings.push(warning(
                 false,
-                format!("manager {name} is {behind} entries behind"),
+                format!("manager {name} is {lag} entries behind"),
                 format!("wait for it to catch up; if this persists, check the disk and network on {name}"),
                 Topic::on("manager-behind", name),
             ));
         }
     }
     if voters == 2 {
-        all.push(warning(
+        warnings.push(warning(
             false,
             "two managers are no safer than one: if either is lost, the cluster cannot accept changes",
             "add a third manager: coffer cluster join-token manager",
@@ -124,7 +124,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
         ));
     }
     if facts.is_rotating {
-        all.push(warning(
+        warnings.push(warning(
             false,
             "values are being re-encrypted under a new data key",
             "no action is needed",
@@ -133,32 +133,32 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning>) {
+pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Warning>) {
     for record in &membership_view.records {
         let name = &record.name;
         let id = record.id;
-        if let Some(obstacle) = membership_view.role_obstacle(record) {
+        if let Some(blocker) = membership_view.role_obstacle(record) {
             let (change, undo) = match record.seat.demotion {
                 Some(_) => ("demotion", "promote"),
                 None => ("promotion", "demote"),
             };
-            all.push(warning(
+            warnings.push(warning(
                 false,
-                format!("the {change} of {name} has not finished: {obstacle}"),
+                format!("the {change} of {name} has not finished: {blocker}"),
                 format!("it will continue automatically; to cancel it: coffer node {undo} {id}"),
                 Topic::on("role-change", name),
             ));
         }
-        if let Some(obstacle @ Obstacle::Voters(_)) = membership_view.key_obstacle(record) {
-            all.push(warning(
+        if let Some(blocker @ Obstacle::Voters(_)) = membership_view.key_obstacle(record) {
+            warnings.push(warning(
                 false,
-                format!("manager {name} still uses its old peer key: {obstacle}"),
+                format!("manager {name} still uses its old peer key: {blocker}"),
                 "until the key is replaced, an old copy of its disk can impersonate that manager",
                 Topic::on("old-peer-key", name),
             ));
         }
         if membership_view.has_missed_removal(record) {
-            all.push(warning(
+            warnings.push(warning(
                 false,
                 format!("manager {name} has not seen the removal of another manager yet"),
                 format!("start {name} while the other managers are running, or demote it"),
@@ -178,9 +178,9 @@ fn unlock_hint(facts: &Facts, managers: &str) -> String {
     }
 }
 
-pub(super) fn unlock_key(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn unlock_key(facts: &Facts, warnings: &mut Vec<Warning>) {
     if facts.is_unlock_key_pending {
-        all.push(warning(
+        warnings.push(warning(
             false,
             "a new unlock key is pending: the command that created it did not finish",
             "run coffer cluster unlock-key, which shows the key and activates it, and store the key",

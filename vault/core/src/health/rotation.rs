@@ -12,30 +12,30 @@ const SCHEDULES_SHOWN: usize = 10;
 impl State {
     /// Returns each secret whose schedule is stuck or has failed, with the reason.
     pub fn rotation_troubles(&self) -> Vec<(SecretName, Failure)> {
-        let troubled = self.scheduled().filter_map(|secret| {
-            let trouble = secret.rotation()?.trouble.clone()?;
-            Some((secret.name.clone(), trouble))
+        let failures = self.scheduled().filter_map(|secret| {
+            let failure = secret.rotation()?.trouble.clone()?;
+            Some((secret.name.clone(), failure))
         });
-        troubled.collect()
+        failures.collect()
     }
 }
 
 /// Adds the rotation warnings. None is urgent, because the current values still work.
-pub(super) fn warn(troubles: &[(SecretName, Failure)], all: &mut Vec<Warning>) {
-    for (name, Failure { reason, .. }) in troubles.iter().take(SCHEDULES_SHOWN) {
-        all.push(warning(
+pub(super) fn warn(failures: &[(SecretName, Failure)], warnings: &mut Vec<Warning>) {
+    for (name, Failure { reason, .. }) in failures.iter().take(SCHEDULES_SHOWN) {
+        warnings.push(warning(
             false,
             format!("the scheduled rotation of {name} needs attention: {reason}"),
             format!("see its progress: coffer secret inspect --pretty {}", quoted(name.as_str())),
             Topic::listing("rotations-stuck", [name]),
         ));
     }
-    if troubles.len() > SCHEDULES_SHOWN {
-        all.push(warning(
+    if failures.len() > SCHEDULES_SHOWN {
+        warnings.push(warning(
             false,
-            format!("more scheduled rotations need attention, {} in total", troubles.len()),
+            format!("more scheduled rotations need attention, {} in total", failures.len()),
             "see the NEXT ROTATION column of: coffer secret ls",
-            Topic::listing("rotations-stuck", troubles.iter().map(|(name, _)| name)),
+            Topic::listing("rotations-stuck", failures.iter().map(|(name, _)| name)),
         ));
     }
 }

@@ -64,7 +64,7 @@ fn away(ms: i64) -> ClockOffset {
 }
 
 fn all_but_first_ahead(facts: &mut Facts) {
-    facts.managers.iter_mut().skip(1).for_each(|one| one.clock = Some(away(20_000)));
+    facts.managers.iter_mut().skip(1).for_each(|manager| manager.clock = Some(away(20_000)));
 }
 
 fn never_made() -> Backups {
@@ -163,8 +163,8 @@ fn each_problem_has_a_warning_and_a_hint() {
     for (change, is_urgent, text) in rows {
         let mut facts = healthy();
         change(&mut facts);
-        let found = warnings(&facts);
-        let first = found.first().unwrap_or_else(|| panic!("{text}: no warning"));
+        let actual = warnings(&facts);
+        let first = actual.first().unwrap_or_else(|| panic!("{text}: no warning"));
         assert!(first.text.contains(text), "{text}: {}", first.text);
         assert!(!first.hint.is_empty(), "{text}");
         assert_eq!(first.is_urgent, is_urgent, "{text}");
@@ -174,12 +174,12 @@ fn each_problem_has_a_warning_and_a_hint() {
 #[test]
 fn warnings_start_exactly_at_their_thresholds() {
     type Change = fn(&mut Facts, u64);
-    let behind_at = |facts: &mut Facts, entries| facts.last_index = 100 + entries;
-    let clock = |facts: &mut Facts, ns| {
+    let set_lag = |facts: &mut Facts, entries| facts.last_index = 100 + entries;
+    let set_clock = |facts: &mut Facts, ns| {
         let ahead_ns = i64::try_from(ns).unwrap();
         facts.managers[1].clock = Some(ClockOffset { ahead_ns, within_ns: 0 });
     };
-    let ends = |facts: &mut Facts, secs| facts.managers[0].certificate_expiry_secs = secs;
+    let set_expiry = |facts: &mut Facts, secs| facts.managers[0].certificate_expiry_secs = secs;
     // Each row has the last healthy value and the first unhealthy one.
     let rows: [(Change, u64, u64, &str); 7] = [
         (
@@ -188,11 +188,11 @@ fn warnings_start_exactly_at_their_thresholds() {
             MANAGER_SILENT_MS,
             "b is unreachable",
         ),
-        (behind_at, CAUGHT_UP_ENTRIES, CAUGHT_UP_ENTRIES + 1, "a is 1001 entries behind"),
+        (set_lag, CAUGHT_UP_ENTRIES, CAUGHT_UP_ENTRIES + 1, "a is 1001 entries behind"),
         (|facts, free| facts.disk_free = free, 5, 4, "only 0 MiB is free"),
         (|facts, used| facts.memory_used = used, 88, 89, "use 89% of"),
         (
-            ends,
+            set_expiry,
             3_600 + CERTIFICATE_WARN_SECS,
             3_599 + CERTIFICATE_WARN_SECS,
             "a expires in 13 days",
@@ -203,21 +203,21 @@ fn warnings_start_exactly_at_their_thresholds() {
             3_599 + ROOT_WARN_SECS,
             "expires in 364 days",
         ),
-        (clock, CLOCK_WARN_NS - 1, CLOCK_WARN_NS, "b is 1.0 s ahead"),
+        (set_clock, CLOCK_WARN_NS - 1, CLOCK_WARN_NS, "b is 1.0 s ahead"),
     ];
-    for (change, fine, not_fine, text) in rows {
-        let at = |figure| {
+    for (change, last_good, first_bad, text) in rows {
+        let warnings_at = |value| {
             let mut facts = healthy();
-            change(&mut facts, figure);
+            change(&mut facts, value);
             warnings(&facts)
         };
-        assert_eq!(at(fine), [], "{text}");
-        let found = at(not_fine);
-        assert!(found.first().is_some_and(|one| one.text.contains(text)), "{text}: {found:?}");
+        assert_eq!(warnings_at(last_good), [], "{text}");
+        let actual = warnings_at(first_bad);
+        assert!(actual.first().is_some_and(|warning| warning.text.contains(text)), "{text}: {actual:?}");
     }
     for (ns, is_urgent) in [(CLOCK_BAD_NS - 1, false), (CLOCK_BAD_NS, true)] {
         let mut facts = healthy();
-        clock(&mut facts, ns);
+        set_clock(&mut facts, ns);
         assert_eq!(warnings(&facts)[0].is_urgent, is_urgent, "{ns}");
     }
 }
@@ -241,10 +241,10 @@ fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
     ] {
         let mut facts = Facts { now_secs: today * 86_400, ..healthy() };
         facts.stored_certificates = vec![stored("secret web-tls", days)];
-        let mut found = Vec::new();
-        stored_certificates(&facts, &mut found);
-        assert_eq!(!found.is_empty(), is_warned, "{days:?} on day {today}");
-        assert!(found.iter().all(|one| !one.is_urgent));
+        let mut actual = Vec::new();
+        stored_certificates(&facts, &mut actual);
+        assert_eq!(!actual.is_empty(), is_warned, "{days:?} on day {today}");
+        assert!(actual.iter().all(|warning| !warning.is_urgent));
     }
 }
 
@@ -256,22 +256,22 @@ fn stored_certificates_are_listed_by_expiry() {
         stored("config a", [0, 99]),
         stored("secret c", [0, 999]),
     ];
-    let mut found = Vec::new();
-    stored_certificates(&facts, &mut found);
+    let mut actual = Vec::new();
+    stored_certificates(&facts, &mut actual);
     let text = "certificates in secrets or configs expire soon or have expired: config a on 1970-04-10, secret b on 1970-04-12";
-    assert_eq!(found.iter().map(|one| one.text.as_str()).collect::<Vec<_>>(), [text]);
+    assert_eq!(actual.iter().map(|warning| warning.text.as_str()).collect::<Vec<_>>(), [text]);
     facts.stored_certificates = vec![stored("secret b", [0, 101]); 12];
-    found.clear();
-    stored_certificates(&facts, &mut found);
-    assert!(found[0].text.ends_with(" and 2 more"), "{found:?}");
+    actual.clear();
+    stored_certificates(&facts, &mut actual);
+    assert!(actual[0].text.ends_with(" and 2 more"), "{actual:?}");
 }
 
 #[test]
 fn local_warnings_appear_once_on_every_manager() {
     let mut full = Facts { disk_free: 1, memory_used: 100, ..healthy() };
-    let own = own_warnings(&full);
-    assert_eq!(own.len(), 2, "{own:?}");
-    let other = Facts { hostname: "b".into(), memory_used: 100, peer_warnings: own, ..healthy() };
+    let local = own_warnings(&full);
+    assert_eq!(local.len(), 2, "{local:?}");
+    let other = Facts { hostname: "b".into(), memory_used: 100, peer_warnings: local, ..healthy() };
     assert_eq!(warnings(&full), warnings(&other));
     full.peer_warnings = own_warnings(&other);
     assert_eq!(warnings(&full), warnings(&other));
@@ -283,7 +283,7 @@ fn urgent_warnings_come_first() {
     facts.managers.truncate(2);
     facts.disk_free = 1;
     facts.is_rotating = true;
-    let urgent: Vec<_> = warnings(&facts).iter().map(|one| one.is_urgent).collect();
+    let urgent: Vec<_> = warnings(&facts).iter().map(|warning| warning.is_urgent).collect();
     assert_eq!(urgent, [true, false, false]);
 }
 
@@ -317,22 +317,22 @@ fn missing_backup_schedule_warns_after_a_day() {
             facts.backups = never_made();
         }
         let warnings = warnings(&facts);
-        let about = warnings.iter().find(|one| one.text.contains("no backups are scheduled"));
-        assert_eq!(about.is_some(), expected, "{age_secs}, {is_scheduled}");
-        assert!(about.is_none_or(|one| !one.is_urgent && one.hint.contains("--backup-every")));
+        let backup_warning = warnings.iter().find(|warning| warning.text.contains("no backups are scheduled"));
+        assert_eq!(backup_warning.is_some(), expected, "{age_secs}, {is_scheduled}");
+        assert!(backup_warning.is_none_or(|warning| !warning.is_urgent && warning.hint.contains("--backup-every")));
     }
 }
 
 /// At renewal, a 30-day certificate may have only 6 days left, and a 12-hour one only 2.4 hours.
 #[test]
 fn short_lived_certificate_does_not_warn_before_renewal() {
-    for (lifetime, left, is_warned) in
+    for (lifetime, left_secs, is_warned) in
         [(30 * 86_400, 6 * 86_400, false), (30 * 86_400, 4 * 86_400, true), (43_200, 8_640, false)]
     {
         let mut facts = healthy();
         facts.managers[0].certificate_lifetime_secs = lifetime;
-        facts.managers[0].certificate_expiry_secs = facts.now_secs + left;
-        assert_eq!(!warnings(&facts).is_empty(), is_warned, "{lifetime} {left}");
+        facts.managers[0].certificate_expiry_secs = facts.now_secs + left_secs;
+        assert_eq!(!warnings(&facts).is_empty(), is_warned, "{lifetime} {left_secs}");
     }
 }
 
@@ -341,12 +341,12 @@ fn hint_suggests_unlocking_first_when_autolock_is_on() {
     let mut silent = healthy();
     silent.managers[1].silent_ms = Some(MANAGER_SILENT_MS);
     let leaderless = Facts { has_leader: false, ..healthy() };
-    for (facts, who) in [(silent, "b"), (leaderless, "each manager that restarted")] {
-        let usual = warnings(&facts).remove(0).hint;
-        assert!(!usual.contains("unlock"), "{usual}");
+    for (facts, managers) in [(silent, "b"), (leaderless, "each manager that restarted")] {
+        let base_hint = warnings(&facts).remove(0).hint;
+        assert!(!base_hint.contains("unlock"), "{base_hint}");
         let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).hint;
-        let first = format!("{who} may be locked: run coffer cluster unlock there");
-        assert_eq!(hint, format!("{first}. Otherwise {usual}"));
+        let prefix = format!("{managers} may be locked: run coffer cluster unlock there");
+        assert_eq!(hint, format!("{prefix}. Otherwise {base_hint}"));
     }
 }
 
@@ -362,7 +362,7 @@ fn voter_unreachable_from_two_managers_is_down_immediately() {
         let other = &mut facts.managers[1];
         (other.has_missed_call, other.matched) = (has_missed_call, matched);
         other.silent_ms = Some(silent_ms);
-        let is_named = warnings(&facts).iter().any(|one| one.text == "manager b is unreachable");
+        let is_named = warnings(&facts).iter().any(|warning| warning.text == "manager b is unreachable");
         assert_eq!(is_named, is_down, "{has_missed_call} {matched:?} {silent_ms}");
     }
 }
@@ -412,10 +412,10 @@ fn differing_manager_is_named_if_a_majority_agrees() {
             .iter_mut()
             .zip(digests)
             .for_each(|(manager, digests)| manager.digests = digests);
-        let found = warnings(&facts);
-        assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+        let actual = warnings(&facts);
+        assert_eq!(actual.len(), usize::from(expected.is_some()), "{actual:?}");
         assert!(
-            found.iter().zip(expected).all(|(it, text)| it.is_urgent && it.text.starts_with(text))
+            actual.iter().zip(expected).all(|(warning, text)| warning.is_urgent && warning.text.starts_with(text))
         );
     }
 }

@@ -14,7 +14,7 @@ pub struct TimeFacts {
     pub hold: Option<Hold>,
 }
 
-pub(super) fn warn(facts: &TimeFacts, all: &mut Vec<Warning>) {
+pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
     let offset_ns = facts.median.map_or(0, |median| facts.now.distance(median));
     let is_wrong = offset_ns > CLOCK_WRONG_NS;
     let is_ahead = is_wrong && facts.median < Some(facts.now);
@@ -31,7 +31,7 @@ pub(super) fn warn(facts: &TimeFacts, all: &mut Vec<Warning>) {
                 "it follows once a majority of the managers' clocks has reached that time; check them with: coffer cluster time",
             )
         };
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!("the cluster's time is {offset} {direction} the managers' clocks"),
             hint,
@@ -43,13 +43,13 @@ pub(super) fn warn(facts: &TimeFacts, all: &mut Vec<Warning>) {
         let hint = if is_ahead {
             "the hold lasts while the cluster's time is ahead; see: coffer cluster time".to_owned()
         } else {
-            let left = approximate(hold.left_ns / 1_000_000_000);
+            let remaining = approximate(hold.left_ns / 1_000_000_000);
             format!(
-                "the hold ends in {left}. If the date {:.10} is right, you can end it now, as root on a manager: coffer cluster time --end-hold",
+                "the hold ends in {remaining}. If the date {:.10} is right, you can end it now, as root on a manager: coffer cluster time --end-hold",
                 facts.now.to_second()
             )
         };
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("the cluster was off or its time jumped after {since}, so scheduled rotations and deletions by age are on hold"),
             hint,

@@ -44,28 +44,28 @@ impl Timeline {
     /// Collects the certificates in use. It visits every node, task and record.
     pub fn of(state: &State, rights: &Rights, stored: &[StoredCertificate], now_secs: u64) -> Self {
         let mut timeline = Self { now_secs, entries: Vec::new(), is_truncated: false };
-        let sees = |kind| rights.require_some(Verb::See, kind).is_ok();
-        if sees(Kind::Cluster) {
+        let can_see = |kind| rights.require_some(Verb::See, kind).is_ok();
+        if can_see(Kind::Cluster) {
             timeline.add_roots(state);
         }
-        if sees(Kind::Node) {
+        if can_see(Kind::Node) {
             timeline.add_nodes(state);
         }
-        if sees(Kind::Cert) {
+        if can_see(Kind::Cert) {
             timeline.add_workload_cas(state);
             timeline.add_services(state, rights);
             timeline.add_issued(state, rights);
         }
-        for one in stored {
-            let (kind, name) = one.object.split_once(' ').unwrap_or_default();
+        for certificate in stored {
+            let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
             if Kind::parse(kind).is_ok_and(|kind| rights.may(Verb::See, kind, name)) {
                 timeline.entries.push(TimelineEntry {
-                    needs_attention: now_secs > one.late_secs(),
-                    ..entry("stored", name, &one.object, one.validity)
+                    needs_attention: now_secs > certificate.late_secs(),
+                    ..entry("stored", name, &certificate.object, certificate.validity)
                 });
             }
         }
-        timeline.entries.sort_by_key(|one| one.validity.not_after_secs);
+        timeline.entries.sort_by_key(|entry| entry.validity.not_after_secs);
         timeline
     }
 
@@ -73,17 +73,17 @@ impl Timeline {
     /// short-lived, and would otherwise come before all those that need manual renewal.
     pub fn fold(&mut self) {
         for kind in ["node", "service", "acme"] {
-            let is_routine = |one: &TimelineEntry| one.kind == kind && !one.needs_attention;
-            let routine = self.entries.iter().filter(|one| is_routine(one));
+            let is_routine = |entry: &TimelineEntry| entry.kind == kind && !entry.needs_attention;
+            let routine = self.entries.iter().filter(|entry| is_routine(entry));
             if routine.clone().count() <= UNFOLDED_MAX {
                 continue;
             }
-            let total = routine.map(|one| one.count).sum();
-            if let Some(first) = self.entries.iter_mut().find(|one| is_routine(one)) {
+            let total = routine.map(|entry| entry.count).sum();
+            if let Some(first) = self.entries.iter_mut().find(|entry| is_routine(entry)) {
                 (first.name, first.holder, first.count) = (String::new(), String::new(), total);
             }
             let mut is_first = true;
-            self.entries.retain(|one| !is_routine(one) || std::mem::take(&mut is_first));
+            self.entries.retain(|entry| !is_routine(entry) || std::mem::take(&mut is_first));
         }
     }
 
@@ -136,13 +136,13 @@ impl Timeline {
     fn add_services(&mut self, state: &State, rights: &Rights) {
         for service in state.services().iter() {
             let mut grants: BTreeMap<_, (BTreeMap<_, _>, bool)> = BTreeMap::new();
-            let held = state.task_certificates(service).filter_map(|one| Some((one.record?, one)));
-            for (record, one) in held.filter(|(record, _)| rights.sees_certificate(record)) {
-                let (records, is_failing) = grants.entry(&one.grant.target).or_default();
+            let certificates = state.task_certificates(service).filter_map(|certificate| Some((certificate.record?, certificate)));
+            for (record, certificate) in certificates.filter(|(record, _)| rights.sees_certificate(record)) {
+                let (records, is_failing) = grants.entry(&certificate.grant.target).or_default();
                 records.insert(record.position(), record);
                 *is_failing |= record.is_overdue(self.now_secs)
                     || record.revoked.is_some()
-                    || one.holding.is_some_and(|holding| !holding.report.error.is_empty());
+                    || certificate.holding.is_some_and(|holding| !holding.report.error.is_empty());
             }
             let noun = if service.spec.is_volume() { "volume" } else { "service" };
             for (records, needs_attention) in grants.into_values() {
@@ -159,11 +159,11 @@ impl Timeline {
     /// certificate for the same names counts as a renewal.
     fn add_issued(&mut self, state: &State, rights: &Rights) {
         let mut acme = BTreeMap::new();
-        let mut by_hand = BTreeMap::new();
+        let mut manual = BTreeMap::new();
         for record in state.workload().records.after(None) {
             let latest = match record.request.holder {
                 Holder::Acme { .. } => &mut acme,
-                Holder::User => &mut by_hand,
+                Holder::User => &mut manual,
                 Holder::Service { .. } | Holder::Task { .. } => continue,
             };
             let is_in_use = state.certificate_status(record, self.now_secs).is_in_use();
@@ -177,7 +177,7 @@ impl Timeline {
                 self.is_truncated = true;
             }
         }
-        for (kind, records) in [("acme", acme), ("issued", by_hand)] {
+        for (kind, records) in [("acme", acme), ("issued", manual)] {
             self.entries.extend(records.into_values().map(|record| TimelineEntry {
                 needs_attention: record.is_overdue(self.now_secs),
                 ..of_record(kind, record, &record.request.holder_name())
@@ -225,7 +225,7 @@ mod tests {
         entries.push(entry("service", "web", "", validity));
         let mut timeline = Timeline { now_secs: 1, entries, is_truncated: false };
         timeline.fold();
-        let shown = timeline.entries.iter().map(|one| format!("{}{}", one.name, one.count));
-        assert_eq!(shown.collect::<Vec<_>>().join(" "), "5 late1 tls1 tls1 tls1 tls1 web1");
+        let labels = timeline.entries.iter().map(|entry| format!("{}{}", entry.name, entry.count));
+        assert_eq!(labels.collect::<Vec<_>>().join(" "), "5 late1 tls1 tls1 tls1 tls1 web1");
     }
 }

@@ -29,39 +29,39 @@ impl Facts {
 
 /// Returns a locked manager's warnings, given the last failure of its unlock command.
 pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
-    let mut all = Vec::new();
+    let mut warnings = Vec::new();
     if let Some(failure) = failure {
-        all.push(warning(
+        warnings.push(warning(
             true,
             format!("the unlock command has not unlocked this manager: {failure}"),
             "if the cause cannot be fixed, enter the key: coffer cluster unlock",
             Topic::of("unlock-failed"),
         ));
     }
-    all
+    warnings
 }
 
-pub(super) fn own_command(facts: &Facts, all: &mut Vec<Warning>) {
-    if let Some(trouble) = &facts.unlock.trouble {
+pub(super) fn own_command(facts: &Facts, warnings: &mut Vec<Warning>) {
+    if let Some(problem) = &facts.unlock.trouble {
         let name = &facts.hostname;
-        all.push(warning(
+        warnings.push(warning(
             false,
-            format!("manager {name} would stay locked after a restart: {trouble}"),
+            format!("manager {name} would stay locked after a restart: {problem}"),
             format!("check --unlock-command on {name}, which is retried automatically; until it works, keep the unlock key at hand"),
             Topic::on("would-stay-locked", name),
         ));
     }
 }
 
-pub(super) fn missing_commands(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn missing_commands(facts: &Facts, warnings: &mut Vec<Warning>) {
     if !facts.expects_commands() {
         return;
     }
-    let own = (!facts.unlock.has_command).then_some(&facts.hostname);
-    let mut names: Vec<_> = facts.unlock.peers_without_command.iter().chain(own).collect();
+    let local = (!facts.unlock.has_command).then_some(&facts.hostname);
+    let mut names: Vec<_> = facts.unlock.peers_without_command.iter().chain(local).collect();
     names.sort();
     for name in names {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("manager {name} has no unlock command, so it would stay locked after a restart"),
             format!("set COFFERD_UNLOCK_COMMAND on {name} as on the other managers, restart cofferd, and enter the key once: coffer cluster unlock"),

@@ -5,19 +5,19 @@ use super::{Facts, Topic, Warning, raft, warning};
 /// How long the warning about dropped notifications lasts.
 const DROPPED_WARN_SECS: u64 = 86_400;
 
-pub(super) fn warn(facts: &Facts, all: &mut Vec<Warning>) {
+pub(super) fn warn(facts: &Facts, warnings: &mut Vec<Warning>) {
     let status = &facts.webhook;
     if let Some(failure) = &status.failure {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("the webhook is failing: {failure}"),
             "notifications are retried automatically; for details, run coffer webhook test on the leader",
             Topic::of("webhook-failing"),
         ));
     }
-    let age_secs = status.dropped_at.map(|at| facts.now_secs.saturating_sub(at.secs()));
+    let age_secs = status.dropped_at.map(|time| facts.now_secs.saturating_sub(time.secs()));
     if age_secs.is_some_and(|age| age < DROPPED_WARN_SECS) {
-        all.push(warning(
+        warnings.push(warning(
             false,
             format!("webhook notifications were dropped ({} so far): the queue was full, or the receiver rejected them", status.dropped),
             "see what you missed: coffer audit --since 24h; this warning ends after a day, or with coffer webhook set",
@@ -28,9 +28,9 @@ pub(super) fn warn(facts: &Facts, all: &mut Vec<Warning>) {
 
 /// Returns the warning that explains why this manager has no leader, if it has none.
 pub(crate) fn leaderless_warnings(facts: &Facts) -> Vec<Warning> {
-    let mut all = Vec::new();
+    let mut warnings = Vec::new();
     if !facts.has_leader {
-        raft::consensus(facts, &mut all);
+        raft::consensus(facts, &mut warnings);
     }
-    all
+    warnings
 }

@@ -20,20 +20,20 @@ fn redact(line: &str) -> Option<String> {
     if words().filter(|word| is_ordinary(word)).count() < words().count().div_ceil(2).max(2) {
         return None;
     }
-    let kept = words().map(|word| if is_ordinary(word) { word } else { "[...]" });
-    let mut kept: Vec<_> = kept.collect();
-    kept.dedup();
-    Some(kept.join(" "))
+    let redacted = words().map(|word| if is_ordinary(word) { word } else { "[...]" });
+    let mut redacted: Vec<_> = redacted.collect();
+    redacted.dedup();
+    Some(redacted.join(" "))
 }
 
 fn is_ordinary(word: &str) -> bool {
     let bare = word.trim_matches(['.', ',', ':', ';', '!', '(', ')', '\'', '"']);
-    let is_spelled = bare.strip_prefix(|one: char| one.is_ascii_alphabetic()).is_some_and(|rest| {
-        !rest.is_empty() && rest.bytes().all(|one| matches!(one, b'a'..=b'z' | b'-' | b'\''))
+    let is_word = bare.strip_prefix(|c: char| c.is_ascii_alphabetic()).is_some_and(|rest| {
+        !rest.is_empty() && rest.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'\''))
     });
-    let is_hex = bare.bytes().all(|one| one.is_ascii_hexdigit());
+    let is_hex = bare.bytes().all(|byte| byte.is_ascii_hexdigit());
     word.len() <= WORD_BYTES_MAX
-        && (is_spelled && !is_hex || matches!(bare, "a" | "be" | "bad") || ACRONYMS.contains(&bare))
+        && (is_word && !is_hex || matches!(bare, "a" | "be" | "bad") || ACRONYMS.contains(&bare))
 }
 
 #[cfg(test)]

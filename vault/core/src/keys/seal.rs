@@ -73,8 +73,8 @@ impl Plaintext {
             Class::Secret => SECRET_BYTES_END,
             Class::Config => CONFIG_BYTES_END,
         };
-        let fits = (1..end).contains(&self.expose().len());
-        if fits { Ok(self) } else { Err(ValueSizeError { class, end }) }
+        let is_valid = (1..end).contains(&self.expose().len());
+        if is_valid { Ok(self) } else { Err(ValueSizeError { class, end }) }
     }
 
     /// Returns the plaintext bytes.
@@ -210,13 +210,13 @@ pub fn seal(
     let value = value.expose();
     // Encrypt in the final buffer, because an intermediate copy would have to be wiped.
     let mut text: Arc<[u8]> = repeat_n(0, value.len().saturating_add(TAG_BYTES)).collect();
-    let whole = Arc::get_mut(&mut text).expect("the buffer has not been shared yet");
-    let (place_of_value, place_of_tag) =
-        whole.split_last_chunk_mut::<TAG_BYTES>().expect("there is room for a tag");
-    place_of_value.copy_from_slice(value);
-    let tag = encrypt(key, context, nonce, place_of_value);
+    let buffer = Arc::get_mut(&mut text).expect("the buffer has not been shared yet");
+    let (value_buf, tag_buf) =
+        buffer.split_last_chunk_mut::<TAG_BYTES>().expect("there is room for a tag");
+    value_buf.copy_from_slice(value);
+    let tag = encrypt(key, context, nonce, value_buf);
     wipe_stack();
-    place_of_tag.copy_from_slice(&tag);
+    tag_buf.copy_from_slice(&tag);
     Sealed { epoch: key.epoch, nonce, text }
 }
 
@@ -229,9 +229,9 @@ fn encrypt(
     nonce: [u8; NONCE_BYTES],
     text: &mut [u8],
 ) -> [u8; TAG_BYTES] {
-    let data = context.associated_data(key.epoch);
+    let aad = context.associated_data(key.epoch);
     let (cipher, nonce) = extend(key, nonce);
-    let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(data), text);
+    let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(aad), text);
     let tag = tag.expect("a value is far below the cipher's limit of 256 GiB");
     tag.as_ref().try_into().expect("Poly1305's tag has 16 bytes")
 }
@@ -245,9 +245,9 @@ fn extend(key: DataKey<'_>, nonce: [u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
     let (first, rest) = nonce.split_first_chunk::<16>().expect("a nonce has 24 bytes");
     let subkey = hchacha::<R20>(key.bytes.into(), first.into());
     let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("the subkey has 32 bytes");
-    let mut short = [0; NONCE_LEN];
-    short[4..].copy_from_slice(rest);
-    (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(short))
+    let mut inner_nonce = [0; NONCE_LEN];
+    inner_nonce[4..].copy_from_slice(rest);
+    (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(inner_nonce))
 }
 
 /// Overwrites the stack below the caller. Ciphers leave plaintext blocks and derived keys there,
@@ -269,9 +269,9 @@ pub fn open_into(
         return Err(OpenError);
     }
     value.copy_from_slice(text);
-    let is_open = decrypt(key, context, sealed.nonce, *tag, value);
+    let is_authentic = decrypt(key, context, sealed.nonce, *tag, value);
     wipe_stack();
-    if !is_open {
+    if !is_authentic {
         value.fill(0);
         return Err(OpenError);
     }
@@ -287,9 +287,9 @@ fn decrypt(
     tag: [u8; TAG_BYTES],
     text: &mut [u8],
 ) -> bool {
-    let data = context.associated_data(key.epoch);
+    let aad = context.associated_data(key.epoch);
     let (cipher, nonce) = extend(key, nonce);
-    cipher.open_in_place_separate_tag(nonce, Aad::from(data), tag.into(), text, 0..).is_ok()
+    cipher.open_in_place_separate_tag(nonce, Aad::from(aad), tag.into(), text, 0..).is_ok()
 }
 
 /// Opens a sealed value.
@@ -339,10 +339,10 @@ mod tests {
         // The expected bytes were checked against another implementation of the cipher.
         let hex = sealed().text.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
         assert_eq!(hex.concat(), "c8138eff19010ccbdea8dbfb255b2725c3ea5337bb");
-        let data = context().associated_data(Epoch(3));
-        assert_eq!(data.len(), 16 + 25 + 1 + 25 + 4 + 4);
-        assert_eq!(&data[..16], b"coffer value v1\0");
-        assert_eq!(data[data.len() - 8..], [1, 0, 0, 0, 3, 0, 0, 0]);
+        let aad = context().associated_data(Epoch(3));
+        assert_eq!(aad.len(), 16 + 25 + 1 + 25 + 4 + 4);
+        assert_eq!(&aad[..16], b"coffer value v1\0");
+        assert_eq!(aad[aad.len() - 8..], [1, 0, 0, 0, 3, 0, 0, 0]);
     }
 
     proptest::proptest! {
@@ -365,34 +365,34 @@ mod tests {
     // Covers case 28 in docs/attacks.md.
     #[test]
     fn wrong_context_or_key_is_rejected() {
-        let here = context();
-        for there in [
-            SealContext { cluster: ClusterId::from_entropy([8; 17]), ..here },
-            SealContext { kind: Kind::RootKey, ..here },
-            SealContext { object: ObjectId::from_entropy([8; 17]), ..here },
-            SealContext { version: 2, ..here },
+        let original = context();
+        for wrong_context in [
+            SealContext { cluster: ClusterId::from_entropy([8; 17]), ..original },
+            SealContext { kind: Kind::RootKey, ..original },
+            SealContext { object: ObjectId::from_entropy([8; 17]), ..original },
+            SealContext { version: 2, ..original },
         ] {
-            assert!(open(KEY, &there, &sealed()).is_err(), "{there:?}");
+            assert!(open(KEY, &wrong_context, &sealed()).is_err(), "{wrong_context:?}");
         }
         for key in [DataKey { epoch: Epoch(4), ..KEY }, DataKey { bytes: &[8; KEY_BYTES], ..KEY }] {
-            assert!(open(key, &here, &sealed()).is_err(), "epoch {:?}", key.epoch);
+            assert!(open(key, &original, &sealed()).is_err(), "epoch {:?}", key.epoch);
         }
     }
 
     // Covers case 27 in docs/attacks.md.
     #[test]
     fn flipped_bit_is_rejected_and_buffer_is_zeroed() {
-        for at in 0..sealed().text.len() {
+        for offset in 0..sealed().text.len() {
             let mut text = sealed().text.to_vec();
-            text[at] ^= 1;
+            text[offset] ^= 1;
             let mut value = [1; 5];
             let altered = Sealed { text: text.into(), ..sealed() };
             assert_eq!(
                 open_into(KEY, &context(), &altered, &mut value),
                 Err(OpenError),
-                "byte {at}"
+                "byte {offset}"
             );
-            assert_eq!(value, [0; 5], "byte {at}");
+            assert_eq!(value, [0; 5], "byte {offset}");
         }
     }
 
@@ -405,7 +405,7 @@ mod tests {
     #[test]
     fn value_sizes_follow_swarms_limits() {
         use Class::{Config, Secret};
-        for (class, len, fits) in [
+        for (class, len, is_valid) in [
             (Secret, 0, false),
             (Secret, 1, true),
             (Secret, 511_999, true),
@@ -416,7 +416,7 @@ mod tests {
         ] {
             assert_eq!(
                 Plaintext::new(vec![1; len]).checked(class).is_ok(),
-                fits,
+                is_valid,
                 "{class} {len} bytes"
             );
         }
@@ -428,7 +428,7 @@ mod tests {
             ApiRootKey, AuditKey, ConfigValue, ManagerToken, PendingUnlockKey, RootKey,
             SecretValue, UnlockKey, WorkerToken,
         };
-        let all = [
+        let kinds = [
             SecretValue,
             RootKey,
             WorkerToken,
@@ -440,9 +440,9 @@ mod tests {
             PendingUnlockKey,
             Kind::Webhook,
         ];
-        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
-        let own = all.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
-        assert!(own.eq(Kind::OWN));
+        assert_eq!(kinds.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
+        let cluster_kinds = kinds.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
+        assert!(cluster_kinds.eq(Kind::OWN));
     }
 
     #[test]

@@ -44,8 +44,8 @@ impl UnlockKey {
             bits = bits.saturating_add(6);
             if bits >= 8 {
                 bits = bits.saturating_sub(8);
-                let place = out.next().ok_or(KeyTextError)?;
-                *place = u8::try_from((pending >> bits) & 0xff).map_err(|_| KeyTextError)?;
+                let byte = out.next().ok_or(KeyTextError)?;
+                *byte = u8::try_from((pending >> bits) & 0xff).map_err(|_| KeyTextError)?;
                 pending &= (1_u32 << bits).wrapping_sub(1);
             }
         }
@@ -87,7 +87,7 @@ impl UnlockKey {
         }
         let pairs = self.0.iter().zip(other);
         // `black_box` keeps the compiler from stopping at the first difference.
-        black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right)))) == 0
+        black_box(pairs.fold(0, |diff, (left, right)| black_box(diff | (left ^ right)))) == 0
     }
 }
 
@@ -95,8 +95,8 @@ impl UnlockKey {
 fn value_of(digit: u8) -> Option<u32> {
     let mut value = 0;
     let mut is_known = 0;
-    for (known, number) in ALPHABET.iter().zip(0_u32..) {
-        let same = u32::from(black_box(*known == digit));
+    for (candidate, number) in ALPHABET.iter().zip(0_u32..) {
+        let same = u32::from(black_box(*candidate == digit));
         value |= number & 0_u32.wrapping_sub(same);
         is_known |= same;
     }
@@ -106,9 +106,9 @@ fn value_of(digit: u8) -> Option<u32> {
 /// Returns the base64 digit for the low six bits.
 fn digit_of(value: u32) -> char {
     let mut digit = 0;
-    for (known, number) in ALPHABET.iter().zip(0_u32..) {
+    for (candidate, number) in ALPHABET.iter().zip(0_u32..) {
         let same = u8::from(black_box(number == value & 0x3f));
-        digit |= known & 0_u8.wrapping_sub(same);
+        digit |= candidate & 0_u8.wrapping_sub(same);
     }
     char::from(digit)
 }
@@ -122,15 +122,15 @@ mod tests {
 
     #[test]
     fn key_text_round_trips() {
-        let counted: [u8; 32] = std::array::from_fn(|at| u8::try_from(at).unwrap());
+        let ascending: [u8; 32] = std::array::from_fn(|i| u8::try_from(i).unwrap());
         for (bytes, text) in [
             ([0; 32], "SWMKEY-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
             ([0xff; 32], "SWMKEY-1-//////////////////////////////////////////8"),
-            (counted, "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8"),
+            (ascending, "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8"),
         ] {
             assert_eq!(UnlockKey::new(&bytes).to_text().as_str(), text);
-            let read = UnlockKey::parse(&format!(" {text}\n")).ok().unwrap();
-            assert_eq!(read.expose(), &bytes);
+            let parsed = UnlockKey::parse(&format!(" {text}\n")).ok().unwrap();
+            assert_eq!(parsed.expose(), &bytes);
         }
     }
 
@@ -145,11 +145,11 @@ mod tests {
         let lower = key.to_lowercase();
         // Build a non-canonical encoding of the same bytes. It is invalid because its last two bits
         // are not zero.
-        let loose = key.replace("Bwc", "Bwd");
+        let non_canonical = key.replace("Bwc", "Bwd");
         for text in
             ["", " ", "SWMKEY-1-", "SWMKEY-2-", "SWMTKN-1-a-b", short, &long, &padded, &lower]
                 .into_iter()
-                .chain([loose.as_str(), &huge])
+                .chain([non_canonical.as_str(), &huge])
         {
             assert_eq!(UnlockKey::parse(text).err(), Some(KeyTextError));
         }
@@ -161,10 +161,10 @@ mod tests {
     fn keys_are_equal_only_if_all_bytes_match() {
         let key = UnlockKey::new(&[7; 32]);
         assert!(key.equals(&[7; 32]));
-        for at in 0..KEY_BYTES {
+        for index in 0..KEY_BYTES {
             let mut other = [7; 32];
-            other[at] ^= 1;
-            assert!(!key.equals(&other), "byte {at}");
+            other[index] ^= 1;
+            assert!(!key.equals(&other), "byte {index}");
         }
         // Identical differences must not cancel each other out.
         let mut other = [7; 32];

@@ -38,8 +38,8 @@ pub(super) fn check(path: &str) -> Result<(), PathError> {
 }
 
 fn check_segment(segment: &str) -> Result<(), PathError> {
-    let is_allowed = |one: char| {
-        one.is_alphanumeric() && !INVISIBLE_LETTERS.contains(&one) || " -_.@:+=,~".contains(one)
+    let is_allowed = |c: char| {
+        c.is_alphanumeric() && !INVISIBLE_LETTERS.contains(&c) || " -_.@:+=,~".contains(c)
     };
     if matches!(segment, "" | "." | "..") {
         Err(PathError::NotNormalized)
@@ -62,28 +62,28 @@ mod tests {
     fn invalid_paths_are_refused_not_normalized() {
         let longest = "a/".repeat(511) + "aa";
         let widest = format!("a/{}", "b".repeat(255));
-        for good in ["a/b", "A/.b/c..", "a/b c@d:e+f=g,h~", "\u{e4}/sys", &longest, &widest] {
-            assert_eq!(SecretName::parse(good).unwrap().as_str(), good);
+        for valid in ["a/b", "A/.b/c..", "a/b c@d:e+f=g,h~", "\u{e4}/sys", &longest, &widest] {
+            assert_eq!(SecretName::parse(valid).unwrap().as_str(), valid);
         }
-        let refuses = |error, paths: &[&str]| {
+        let assert_refused = |error, paths: &[&str]| {
             for path in paths {
                 assert_eq!(SecretName::parse(path), Err(NameError::Path(error)), "{path:?}");
             }
         };
-        refuses(PathError::NotNormalized, &["/", "/a", "a/", "a//b", "a/./b", "a/..", "../a"]);
-        refuses(PathError::Character, &["a/*", "a/%2e", "a/b\\c", "a/\n", "a/ b", "a /b", "a/'"]);
-        refuses(PathError::Character, &["a/\0", "a/\u{202e}b", "a/b\u{3164}"]);
-        refuses(PathError::TooLong, &[&format!("{longest}a")]);
-        refuses(PathError::SegmentTooLong, &[&format!("{widest}b")]);
+        assert_refused(PathError::NotNormalized, &["/", "/a", "a/", "a//b", "a/./b", "a/..", "../a"]);
+        assert_refused(PathError::Character, &["a/*", "a/%2e", "a/b\\c", "a/\n", "a/ b", "a /b", "a/'"]);
+        assert_refused(PathError::Character, &["a/\0", "a/\u{202e}b", "a/b\u{3164}"]);
+        assert_refused(PathError::TooLong, &[&format!("{longest}a")]);
+        assert_refused(PathError::SegmentTooLong, &[&format!("{widest}b")]);
         for mount in RESERVED_MOUNTS {
-            refuses(PathError::Reserved(mount), &[&format!("{mount}/a")]);
+            assert_refused(PathError::Reserved(mount), &[&format!("{mount}/a")]);
         }
     }
 
     #[test]
     fn paths_keep_their_case_and_sort_after_plain_names() {
         let sorted = ["", "shop-a", "Shop-b", "z", "Shop/x", "shop-a/x", "shop/X", "shop/x"];
-        assert!(sorted.map(Folded::of).is_sorted_by(|one, next| one < next));
+        assert!(sorted.map(Folded::of).is_sorted_by(|previous, next| previous < next));
         let name = SecretName::parse("Prod/shop/DB").unwrap();
         assert_eq!(name.folded(), Folded::of("Prod/shop/DB"));
         assert_eq!((name.mount(), name.last_segment()), (Some("Prod"), "DB"));

@@ -53,10 +53,10 @@ impl KnownAddresses {
 
     /// Records that a node authenticated from this address, evicting the oldest address if
     /// necessary.
-    pub fn prove(&mut self, from: IpAddr) {
-        let from = from.to_canonical();
-        if self.nodes.insert(from) {
-            self.proven.push_back(from);
+    pub fn prove(&mut self, address: IpAddr) {
+        let address = address.to_canonical();
+        if self.nodes.insert(address) {
+            self.proven.push_back(address);
         }
         if self.proven.len() > NODES_MAX
             && let Some(oldest) = self.proven.pop_front()
@@ -93,8 +93,8 @@ impl KnownAddresses {
 /// Returns whether a forwarded connection lasted so long that it must be a node's. The leader
 /// closes unauthenticated connections a fixed time after the handshake. The margin is needed
 /// because the forwarding manager starts timing earlier.
-pub fn is_node_connection(stayed: Duration) -> bool {
-    stayed > STRANGER_CONNECTION_TTL.saturating_mul(2)
+pub fn is_node_connection(duration: Duration) -> bool {
+    duration > STRANGER_CONNECTION_TTL.saturating_mul(2)
 }
 
 #[cfg(test)]
@@ -115,10 +115,10 @@ mod tests {
 
     /// Addresses 1 and 2 are managers, 3 is a worker, and 9 is unknown.
     fn known() -> KnownAddresses {
-        let mut known = KnownAddresses::default();
-        known.record(["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter());
-        known.prove(address(3));
-        known
+        let mut addresses = KnownAddresses::default();
+        addresses.record(["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter());
+        addresses.prove(address(3));
+        addresses
     }
 
     // Covers case 50 in docs/attacks.md.
@@ -126,7 +126,7 @@ mod tests {
     fn only_managers_can_report_a_forwarded_address() {
         use Rank::{Manager, Node, Stranger};
         use Route::{Direct, Forwarded};
-        let known = known();
+        let addresses = known();
         let forwarded = |n| Forwarded(address(n));
         for (peer, route, expected) in [
             (1, Direct, (1, Manager)),
@@ -140,19 +140,19 @@ mod tests {
             (9, forwarded(1), (9, Stranger)),
             (3, forwarded(1), (3, Stranger)),
         ] {
-            let origin = known.origin(address(peer), route);
+            let origin = addresses.origin(address(peer), route);
             assert_eq!(origin, Origin { address: address(expected.0), rank: expected.1 }, "{peer}");
         }
     }
 
     #[test]
     fn number_of_node_addresses_is_bounded() {
-        let mut known = known();
+        let mut addresses = known();
         let last = u32::try_from(NODES_MAX).unwrap() + 99;
-        (100..=last).for_each(|n| known.prove(address(n)));
-        (100..=last).for_each(|n| known.prove(address(n)));
-        let rank = |n| known.origin(address(n), Route::Direct).rank;
+        (100..=last).for_each(|n| addresses.prove(address(n)));
+        (100..=last).for_each(|n| addresses.prove(address(n)));
+        let rank = |n| addresses.origin(address(n), Route::Direct).rank;
         assert_eq!((rank(3), rank(100), rank(last)), (Rank::Stranger, Rank::Node, Rank::Node));
-        assert_eq!(known.nodes.len(), NODES_MAX);
+        assert_eq!(addresses.nodes.len(), NODES_MAX);
     }
 }

@@ -33,8 +33,8 @@ pub enum LimitKey {
 
 /// Groups IPv6 addresses by their /64 network, since one host can use billions of addresses in it.
 impl From<IpAddr> for LimitKey {
-    fn from(from: IpAddr) -> Self {
-        Self::Address(match from.to_canonical() {
+    fn from(ip: IpAddr) -> Self {
+        Self::Address(match ip.to_canonical() {
             IpAddr::V4(address) => IpAddr::V4(address),
             IpAddr::V6(address) => {
                 let network = u128::from(address) & !u128::from(u64::MAX);
@@ -47,14 +47,14 @@ impl From<IpAddr> for LimitKey {
 /// Returns the user ID to count `uid` against, given the contents of `/etc/subuid`. The owner of a
 /// range can act as any ID in it, so all of them map to the range's first ID.
 pub fn counted_as(subuid: &str, uid: u32) -> u32 {
-    let first = |line: &str| {
+    let range_start = |line: &str| {
         let (rest, count) = line.rsplit_once(':')?;
         let (_, first) = rest.rsplit_once(':')?;
         let first = first.parse::<u32>().ok()?;
         let count = count.trim().parse::<u32>().ok()?;
         (first..first.saturating_add(count)).contains(&uid).then_some(first)
     };
-    subuid.lines().find_map(first).unwrap_or(uid)
+    subuid.lines().find_map(range_start).unwrap_or(uid)
 }
 
 /// Limits on the number of connections.
@@ -88,46 +88,46 @@ impl<T> SlotTable<T> {
     /// Assigns a uniquely numbered slot to a new connection. If that exceeds a limit, the key with
     /// the most connections has its oldest connection evicted. The evicted connection is returned
     /// for the caller to close.
-    pub fn take(&mut self, from: LimitKey, connection: T) -> (u64, Option<T>) {
+    pub fn take(&mut self, key: LimitKey, connection: T) -> (u64, Option<T>) {
         let number = self.next;
         self.next = self.next.wrapping_add(1);
-        let own = self.by_key.entry(from).or_default();
-        own.push_back((number, connection));
+        let connections = self.by_key.entry(key).or_default();
+        connections.push_back((number, connection));
         self.taken = self.taken.saturating_add(1);
-        let loser = if own.len() > self.share.each {
-            Some(from)
+        let evicted_key = if connections.len() > self.share.each {
+            Some(key)
         } else if self.taken > self.share.total {
             self.fullest()
         } else {
             None
         };
-        (number, loser.and_then(|key| self.remove(key, None)))
+        (number, evicted_key.and_then(|key| self.remove(key, None)))
     }
 
     /// Releases a slot. Does nothing if its connection was already evicted.
-    pub fn leave(&mut self, from: LimitKey, number: u64) {
-        self.remove(from, Some(number));
+    pub fn leave(&mut self, key: LimitKey, number: u64) {
+        self.remove(key, Some(number));
     }
 
     /// Returns the key with the most connections. Ties go to the key with the oldest connection.
     fn fullest(&self) -> Option<LimitKey> {
-        let weight = |own: &VecDeque<(u64, T)>| {
-            (own.len(), std::cmp::Reverse(own.front().map(|(number, _)| *number)))
+        let weight = |connections: &VecDeque<(u64, T)>| {
+            (connections.len(), std::cmp::Reverse(connections.front().map(|(number, _)| *number)))
         };
-        let fullest = self.by_key.iter().max_by_key(|(_, own)| weight(own));
+        let fullest = self.by_key.iter().max_by_key(|(_, connections)| weight(connections));
         fullest.map(|(key, _)| *key)
     }
 
     /// Removes the connection with the given number, or the key's oldest if `number` is `None`.
-    fn remove(&mut self, from: LimitKey, number: Option<u64>) -> Option<T> {
-        let own = self.by_key.get_mut(&from)?;
-        let at = match number {
+    fn remove(&mut self, key: LimitKey, number: Option<u64>) -> Option<T> {
+        let connections = self.by_key.get_mut(&key)?;
+        let index = match number {
             None => 0,
-            Some(number) => own.iter().position(|(known, _)| *known == number)?,
+            Some(number) => connections.iter().position(|(slot, _)| *slot == number)?,
         };
-        let (_, connection) = own.remove(at)?;
-        if own.is_empty() {
-            self.by_key.remove(&from);
+        let (_, connection) = connections.remove(index)?;
+        if connections.is_empty() {
+            self.by_key.remove(&key);
         }
         self.taken = self.taken.saturating_sub(1);
         Some(connection)
@@ -144,11 +144,11 @@ mod tests {
 
     /// Opens a connection from each address in turn, and returns the indexes of the evicted ones in
     /// order.
-    fn closed(total: usize, each: usize, from: &[u8]) -> Vec<usize> {
-        let mut places = SlotTable::new(Share { total, each });
-        let arrive = |(number, n): (usize, &u8)| places.take(address(*n), number).1;
-        let closed = from.iter().enumerate().filter_map(arrive).collect();
-        assert!(places.taken() <= total, "{from:?}");
+    fn closed(total: usize, per_key: usize, sources: &[u8]) -> Vec<usize> {
+        let mut slots = SlotTable::new(Share { total, each: per_key });
+        let connect = |(number, n): (usize, &u8)| slots.take(address(*n), number).1;
+        let closed = sources.iter().enumerate().filter_map(connect).collect();
+        assert!(slots.taken() <= total, "{sources:?}");
         closed
     }
 
@@ -172,7 +172,7 @@ mod tests {
     // Covers case 50 in docs/attacks.md.
     #[test]
     fn busiest_address_loses_its_oldest_connection() {
-        for (total, each, from, expected) in [
+        for (total, per_key, sources, expected) in [
             (3, 3, &[1, 1, 1][..], &[][..]),
             // All connections come from one address.
             (3, 3, &[1, 1, 1, 1, 1], &[0, 1]),
@@ -184,37 +184,37 @@ mod tests {
             // There are free slots, but one address has reached its own limit.
             (9, 2, &[1, 1, 2, 1, 1], &[0, 1]),
         ] {
-            assert_eq!(closed(total, each, from), expected, "{total} {each} {from:?}");
+            assert_eq!(closed(total, per_key, sources), expected, "{total} {per_key} {sources:?}");
         }
     }
 
     #[test]
     fn released_slot_is_freed_exactly_once() {
-        let mut places = SlotTable::new(Share { total: 2, each: 2 });
-        let (first, _) = places.take(address(1), 'a');
-        let (second, _) = places.take(address(1), 'b');
-        places.leave(address(1), second);
-        assert_eq!(places.take(address(2), 'c').1, None);
+        let mut slots = SlotTable::new(Share { total: 2, each: 2 });
+        let (first, _) = slots.take(address(1), 'a');
+        let (second, _) = slots.take(address(1), 'b');
+        slots.leave(address(1), second);
+        assert_eq!(slots.take(address(2), 'c').1, None);
         assert_eq!(
-            places.take(address(2), 'd').1,
+            slots.take(address(2), 'd').1,
             Some('c'),
             "the first address has fewer connections"
         );
-        assert_eq!(places.take(address(2), 'e').1, Some('d'));
-        places.leave(address(1), first);
-        places.leave(address(1), first);
-        assert_eq!(places.taken(), 1);
+        assert_eq!(slots.take(address(2), 'e').1, Some('d'));
+        slots.leave(address(1), first);
+        slots.leave(address(1), first);
+        assert_eq!(slots.taken(), 1);
     }
 
     #[test]
     fn addresses_of_one_host_share_a_connection_limit() {
-        let same = |one: &str, other: &str| {
-            let [one, other] = [one, other].map(|text| text.parse::<IpAddr>().unwrap());
-            LimitKey::from(one) == LimitKey::from(other)
+        let shares_limit = |left: &str, right: &str| {
+            let [left, right] = [left, right].map(|text| text.parse::<IpAddr>().unwrap());
+            LimitKey::from(left) == LimitKey::from(right)
         };
-        assert!(same("2001:db8::1", "2001:db8::ffff:1"));
-        assert!(!same("2001:db8::1", "2001:db8:0:1::1"));
-        assert!(same("10.0.0.1", "::ffff:10.0.0.1"));
-        assert!(!same("10.0.0.1", "10.0.0.2"));
+        assert!(shares_limit("2001:db8::1", "2001:db8::ffff:1"));
+        assert!(!shares_limit("2001:db8::1", "2001:db8:0:1::1"));
+        assert!(shares_limit("10.0.0.1", "::ffff:10.0.0.1"));
+        assert!(!shares_limit("10.0.0.1", "10.0.0.2"));
     }
 }

@@ -10,18 +10,18 @@ const WORD_DIGITS: usize = 8;
 
 /// Returns the inodes of the listening sockets that conflict with an address. `table` has the
 /// format of `/proc/net/tcp`.
-pub fn conflicting_inodes(table: &str, wanted: SocketAddr) -> Vec<&str> {
+pub fn conflicting_inodes(table: &str, addr: SocketAddr) -> Vec<&str> {
     let inode_of = |line| {
         let mut fields = str::split_whitespace(line);
         // The columns are the entry number, local address, remote address and state, followed by
         // queues, timers and the owner.
-        let own = fields.nth(1)?;
+        let local = fields.nth(1)?;
         let state = fields.nth(1)?;
         let inode = fields.nth(5)?;
-        let own = address(own).filter(|_| state == LISTEN_STATE)?;
-        let is_everywhere = own.ip().is_unspecified() || wanted.ip().is_unspecified();
-        let is_there = own.port() == wanted.port() && (is_everywhere || own.ip() == wanted.ip());
-        is_there.then_some(inode)
+        let local = address(local).filter(|_| state == LISTEN_STATE)?;
+        let is_wildcard = local.ip().is_unspecified() || addr.ip().is_unspecified();
+        let conflicts = local.port() == addr.port() && (is_wildcard || local.ip() == addr.ip());
+        conflicts.then_some(inode)
     };
     table.lines().filter_map(inode_of).collect()
 }
@@ -71,7 +71,7 @@ mod tests {
             "cut: 0100".to_owned(),
         ]
         .concat();
-        for (wanted, expected) in [
+        for (addr, expected) in [
             ("127.0.0.1:2377", &["11"][..]),
             ("0.0.0.0:2377", &["11", "13"]),
             ("[::]:2377", &["11", "13"]),
@@ -80,7 +80,7 @@ mod tests {
             ("127.0.0.1:2379", &["15"]),
             ("127.0.0.1:2380", &[]),
         ] {
-            assert_eq!(conflicting_inodes(&table, wanted.parse().unwrap()), expected, "{wanted}");
+            assert_eq!(conflicting_inodes(&table, addr.parse().unwrap()), expected, "{addr}");
         }
     }
 }

@@ -38,19 +38,19 @@ impl ListedManager {
 }
 
 /// Returns how many other managers list a node as a manager, and how many do not.
-fn votes(subject: NodeId, said: &[Statement]) -> (usize, usize) {
-    let others = said.iter().filter(|one| one.from != subject);
-    let lists = |one: &&Statement| one.managers.iter().any(|manager| manager.id == subject);
-    let (yes, no): (Vec<_>, Vec<_>) = others.partition(lists);
-    (yes.len(), no.len())
+fn votes(subject: NodeId, statements: &[Statement]) -> (usize, usize) {
+    let others = statements.iter().filter(|statement| statement.from != subject);
+    let lists_subject = |statement: &&Statement| statement.managers.iter().any(|manager| manager.id == subject);
+    let (confirmations, denials): (Vec<_>, Vec<_>) = others.partition(lists_subject);
+    (confirmations.len(), denials.len())
 }
 
 /// Returns whether to trust a manager. A known manager stays trusted unless denials outnumber
 /// confirmations, while a new one needs more confirmations than denials. A manager cannot vote for
 /// itself.
-fn is_confirmed(subject: NodeId, known: &BTreeSet<NodeId>, said: &[Statement]) -> bool {
-    let (yes, no) = votes(subject, said);
-    yes > no || (yes == no && known.contains(&subject))
+fn is_confirmed(subject: NodeId, known_ids: &BTreeSet<NodeId>, statements: &[Statement]) -> bool {
+    let (confirmations, denials) = votes(subject, statements);
+    confirmations > denials || (confirmations == denials && known_ids.contains(&subject))
 }
 
 /// Returns a manager's entry, taken from its own authenticated statement if possible, and otherwise
@@ -58,22 +58,22 @@ fn is_confirmed(subject: NodeId, known: &BTreeSet<NodeId>, said: &[Statement]) -
 /// because it could substitute its own keys for those of other managers.
 fn entry<'a>(
     subject: NodeId,
-    known: &BTreeSet<NodeId>,
-    said: &'a [Statement],
+    known_ids: &BTreeSet<NodeId>,
+    statements: &'a [Statement],
 ) -> Option<&'a ListedManager> {
-    let own = said.iter().filter(|one| one.from == subject);
+    let from_subject = statements.iter().filter(|statement| statement.from == subject);
     let others =
-        said.iter().filter(|one| one.from != subject && is_confirmed(one.from, known, said));
-    own.chain(others).find_map(|one| one.managers.iter().find(|manager| manager.id == subject))
+        statements.iter().filter(|statement| statement.from != subject && is_confirmed(statement.from, known_ids, statements));
+    from_subject.chain(others).find_map(|statement| statement.managers.iter().find(|manager| manager.id == subject))
 }
 
 /// Returns the managers that the responses confirm. The responses must all come from known
 /// managers.
-pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedManager> {
-    let all = said.iter().flat_map(|one| &one.managers).map(|manager| manager.id);
-    let all: BTreeSet<NodeId> = all.collect();
-    let confirmed = all.into_iter().filter(|id| is_confirmed(*id, known, said));
-    confirmed.filter_map(|id| entry(id, known, said).cloned()).collect()
+pub fn confirmed(known_ids: &BTreeSet<NodeId>, statements: &[Statement]) -> Vec<ListedManager> {
+    let ids = statements.iter().flat_map(|statement| &statement.managers).map(|manager| manager.id);
+    let ids: BTreeSet<NodeId> = ids.collect();
+    let confirmed = ids.into_iter().filter(|id| is_confirmed(*id, known_ids, statements));
+    confirmed.filter_map(|id| entry(id, known_ids, statements).cloned()).collect()
 }
 
 /// The lists of managers that a worker stores on disk.
@@ -90,38 +90,38 @@ impl TrustedManagers {
     /// Returns all managers that may be queried. If a manager is in both lists, its entry in
     /// `electors` is used, because that list is harder to tamper with.
     pub fn known(&self) -> Vec<ListedManager> {
-        let mut known: BTreeMap<NodeId, ListedManager> = BTreeMap::new();
-        for one in self.electors.iter().chain(&self.managers) {
-            known.entry(one.id).or_insert_with(|| one.clone());
+        let mut by_id: BTreeMap<NodeId, ListedManager> = BTreeMap::new();
+        for manager in self.electors.iter().chain(&self.managers) {
+            by_id.entry(manager.id).or_insert_with(|| manager.clone());
         }
-        known.into_values().collect()
+        by_id.into_values().collect()
     }
 
     /// Updates the lists from the managers' responses. If they contradict each other, no manager is
     /// trusted until the next refresh.
     #[must_use]
-    pub fn after(self, said: &[Statement]) -> Self {
-        if let ([], Some(first)) = (self.electors.as_slice(), said.first()) {
+    pub fn after(self, statements: &[Statement]) -> Self {
+        if let ([], Some(first)) = (self.electors.as_slice(), statements.first()) {
             // No managers are known yet, so accept the first list.
             return Self { managers: first.managers.clone(), electors: first.managers.clone() };
         }
-        let electors: BTreeSet<NodeId> = self.electors.iter().map(|one| one.id).collect();
-        let heard: Vec<_> = said.iter().filter(|one| electors.contains(&one.from)).collect();
+        let electors: BTreeSet<NodeId> = self.electors.iter().map(|manager| manager.id).collect();
+        let from_electors: Vec<_> = statements.iter().filter(|statement| electors.contains(&statement.from)).collect();
         // If none of the electors responded, fall back to the responses of managers that were added
         // after the electors were last updated.
-        let counted: Vec<Statement> = match heard.len() {
-            0 => said.to_vec(),
-            _ => heard.iter().copied().cloned().collect(),
+        let counted: Vec<Statement> = match from_electors.len() {
+            0 => statements.to_vec(),
+            _ => from_electors.iter().copied().cloned().collect(),
         };
-        let known = self.known().iter().map(|one| one.id).collect();
-        let managers = confirmed(&known, &counted);
+        let known_ids = self.known().iter().map(|manager| manager.id).collect();
+        let managers = confirmed(&known_ids, &counted);
         if counted.is_empty() {
             return self;
         }
         if managers.is_empty() {
             return Self { managers, ..self };
         }
-        let has_majority = heard.len().saturating_mul(2) > electors.len();
+        let has_majority = from_electors.len().saturating_mul(2) > electors.len();
         let electors = if has_majority { managers.clone() } else { self.electors };
         Self { managers, electors }
     }

@@ -107,7 +107,7 @@ impl MembershipView {
     /// Returns why a manager does not have its desired role yet, or `None` if it does.
     pub fn role_obstacle(&self, record: &RecordedManager) -> Option<Obstacle> {
         let is_settled = self.next_voters.is_none() && record.seat.demotion.is_none();
-        let obstacle = match (self.member(record.raft_id), record.seat.demotion) {
+        let blocker = match (self.member(record.raft_id), record.seat.demotion) {
             (Some(member), _) if member.is_voter && is_settled => return None,
             (Some(member), Some(_)) if member.is_voter => self.removal_obstacle(member),
             (Some(member), None) if !member.is_voter => self.vote_obstacle(member),
@@ -115,13 +115,13 @@ impl MembershipView {
             (None, None) => Some(Obstacle::Unreachable(record.addr.clone())),
             (Some(_) | None, _) => None,
         };
-        obstacle.or(Some(Obstacle::Committing))
+        blocker.or(Some(Obstacle::Committing))
     }
 
     /// Returns the unresponsive voters that keep a manager from using its next peer key.
     pub fn key_obstacle(&self, record: &RecordedManager) -> Option<Obstacle> {
         let is_waiting = record.seat.next_key.is_some() && !record.seat.is_next_key_known;
-        let blocking = self.voters().filter(|one| !one.is_responsive && !self.is_current(one));
+        let blocking = self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
         self.named(blocking).filter(|_| is_waiting)
     }
 
@@ -136,14 +136,14 @@ impl MembershipView {
             return record.seat.peer_key.map(|_| MembershipStep::AddLearner(record.clone()));
         };
         let is_ready = !member.is_voter && self.vote_obstacle(member).is_none();
-        let voters = self.voters().chain([member]).map(|one| one.raft_id);
+        let voters = self.voters().chain([member]).map(|voter| voter.raft_id);
         is_ready.then(|| MembershipStep::SetVoters(voters.collect()))
     }
 
     fn demotion_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
         let member = self.member(record.raft_id);
-        if member.is_some_and(|one| one.is_voter && self.removal_obstacle(one).is_some()) {
+        if member.is_some_and(|member| member.is_voter && self.removal_obstacle(member).is_some()) {
             return None;
         }
         Some(match member {
@@ -152,7 +152,7 @@ impl MembershipView {
                 change(SeatChange::StartDemotion)
             }
             Some(member) if member.is_voter => {
-                MembershipStep::SetVoters(self.others(member).map(|one| one.raft_id).collect())
+                MembershipStep::SetVoters(self.others(member).map(|voter| voter.raft_id).collect())
             }
             Some(_) => MembershipStep::RemoveLearner(record.raft_id),
             None => change(SeatChange::FinishDemotion),
@@ -171,11 +171,11 @@ impl MembershipView {
         if let Some(key) = next.filter(|_| planted::on(Bug::PeerKeyUsedTooEarly)) {
             return Some(change(SeatChange::ConfirmKey(key)));
         }
-        if let Some(key) = next.filter(|_| self.voters().all(|one| self.is_current(one))) {
+        if let Some(key) = next.filter(|_| self.voters().all(|voter| self.is_current(voter))) {
             return Some(change(SeatChange::ConfirmKey(key)));
         }
-        let seen = seat.unseen_removal.filter(|index| member.matched >= Some(*index));
-        seen.map(|index| change(SeatChange::SeeRemoval(index)))
+        let removal_index = seat.unseen_removal.filter(|index| member.matched >= Some(*index));
+        removal_index.map(|index| change(SeatChange::SeeRemoval(index)))
     }
 
     fn vote_obstacle(&self, learner: &Member) -> Option<Obstacle> {
@@ -183,11 +183,11 @@ impl MembershipView {
             return Some(Obstacle::Unreachable(learner.addr.clone()));
         }
         if !self.is_current(learner) || !self.is_useful(learner) {
-            let behind = self.last_index.saturating_sub(learner.matched.unwrap_or(0));
-            return Some(Obstacle::Behind(behind));
+            let lag = self.last_index.saturating_sub(learner.matched.unwrap_or(0));
+            return Some(Obstacle::Behind(lag));
         }
-        if !self.voters().all(|one| self.is_current(one)) {
-            let blocking = self.voters().filter(|one| !one.is_responsive && !self.is_current(one));
+        if !self.voters().all(|voter| self.is_current(voter)) {
+            let blocking = self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
             return self.named(blocking).or(Some(Obstacle::Committing));
         }
         self.quorum_obstacle(&self.voters().chain([learner]).collect::<Vec<_>>())
@@ -195,12 +195,12 @@ impl MembershipView {
 
     fn removal_obstacle(&self, voter: &Member) -> Option<Obstacle> {
         let others: Vec<_> = self.others(voter).collect();
-        let is_staying = |one: &&Member| {
-            self.record(one.raft_id).is_some_and(|record| record.seat.demotion.is_none())
+        let is_staying = |member: &&Member| {
+            self.record(member.raft_id).is_some_and(|record| record.seat.demotion.is_none())
         };
         // The leader needs a successor that is not being demoted. Otherwise, two demoted managers
         // would pass leadership back and forth.
-        let has_successor = others.iter().any(|one| is_staying(one) && self.is_useful(one));
+        let has_successor = others.iter().any(|member| is_staying(member) && self.is_useful(member));
         if voter.raft_id == self.leader && !has_successor {
             return self.named(others.into_iter().filter(is_staying)).or(Some(Obstacle::OnlyVoter));
         }
@@ -211,7 +211,7 @@ impl MembershipView {
     /// could.
     fn quorum_obstacle(&self, voters: &[&Member]) -> Option<Obstacle> {
         let (useful, missing): (Vec<&Member>, Vec<_>) =
-            voters.iter().partition(|one| self.is_useful(one));
+            voters.iter().partition(|voter| self.is_useful(voter));
         self.named(missing.into_iter()).filter(|_| !has_majority(useful.len(), voters.len()))
     }
 
@@ -230,8 +230,8 @@ impl MembershipView {
 
     /// Returns whether a member can acknowledge a new entry promptly.
     fn is_useful(&self, member: &Member) -> bool {
-        let enough = self.last_index.saturating_sub(CAUGHT_UP_ENTRIES);
-        member.is_responsive && member.matched >= Some(enough)
+        let min_index = self.last_index.saturating_sub(CAUGHT_UP_ENTRIES);
+        member.is_responsive && member.matched >= Some(min_index)
     }
 
     fn member(&self, raft_id: u64) -> Option<&Member> {
@@ -247,7 +247,7 @@ impl MembershipView {
     }
 
     fn others(&self, voter: &Member) -> impl Iterator<Item = &Member> {
-        self.voters().filter(|one| one.raft_id != voter.raft_id)
+        self.voters().filter(|member| member.raft_id != voter.raft_id)
     }
 }
 

@@ -119,13 +119,13 @@ impl PeerSet {
     /// lying.
     pub fn dispute(&self) -> Option<[String; 2]> {
         let members = &self.known().members;
-        let accuses = |one: &ListedManager, other: &ListedManager| {
-            one.raft_id != other.raft_id && self.accusers(other.raft_id).any(|id| id == one.raft_id)
+        let accuses = |accuser: &ListedManager, accused: &ListedManager| {
+            accuser.raft_id != accused.raft_id && self.accusers(accused.raft_id).any(|id| id == accuser.raft_id)
         };
         let mut pairs =
-            members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
-        let (one, other) = pairs.find(|(one, other)| accuses(one, other) && accuses(other, one))?;
-        Some([one.addr.clone(), other.addr.clone()])
+            members.iter().flat_map(|accuser| members.iter().map(move |accused| (accuser, accused)));
+        let (accuser, accused) = pairs.find(|(accuser, accused)| accuses(accuser, accused) && accuses(accused, accuser))?;
+        Some([accuser.addr.clone(), accused.addr.clone()])
     }
 
     fn accusers(&self, raft_id: u64) -> impl Iterator<Item = u64> {

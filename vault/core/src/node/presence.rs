@@ -51,23 +51,23 @@ impl Presence {
         now: Duration,
     ) -> Result<(), SessionsTooMany> {
         let before = self.heard.get(&id);
-        let recent = before.filter(|one| now.saturating_sub(one.since) < SESSIONS_WINDOW);
-        let (begun, since) = recent.map_or((0, now), |one| (one.begun, one.since));
-        if begun >= SESSIONS_OPENED_MAX {
+        let recent = before.filter(|activity| now.saturating_sub(activity.since) < SESSIONS_WINDOW);
+        let (opened, since) = recent.map_or((0, now), |activity| (activity.begun, activity.since));
+        if opened >= SESSIONS_OPENED_MAX {
             return Err(SessionsTooMany { id });
         }
         self.heard.insert(
             id,
-            SessionActivity { session, at: now, begun: begun.saturating_add(1), since },
+            SessionActivity { session, at: now, begun: opened.saturating_add(1), since },
         );
         Ok(())
     }
 
     /// Records a heartbeat. Returns false if this is not the node's current session.
     pub fn beat(&mut self, id: NodeId, session: ObjectId, now: Duration) -> bool {
-        let heard = self.heard.get_mut(&id).filter(|heard| heard.session == session);
-        heard.is_some_and(|heard| {
-            heard.at = now;
+        let activity = self.heard.get_mut(&id).filter(|activity| activity.session == session);
+        activity.is_some_and(|activity| {
+            activity.at = now;
             true
         })
     }
@@ -91,9 +91,9 @@ impl Presence {
         workers: impl Iterator<Item = (NodeId, NodeStatus)>,
         now: Duration,
     ) -> Vec<(NodeId, NodeStatus)> {
-        let changed = workers.filter_map(|(id, known)| {
+        let changed = workers.filter_map(|(id, status)| {
             let is_silent = self.is_silent(id, now);
-            match (known, self.heard.contains_key(&id)) {
+            match (status, self.heard.contains_key(&id)) {
                 (NodeStatus::Ready, _) if is_silent => Some((id, NodeStatus::Down)),
                 (NodeStatus::Down | NodeStatus::Unknown, true) if !is_silent => {
                     Some((id, NodeStatus::Ready))
@@ -113,13 +113,13 @@ impl Presence {
     /// Returns whether a node has missed too many heartbeats. A node that has not yet connected to
     /// this leader gets more time.
     fn is_silent(&self, id: NodeId, now: Duration) -> bool {
-        let beat = WORKER_BEAT.saturating_add(WORKER_BEAT_SPREAD);
-        let (last, missed) =
-            match self.heard.get(&id).map(|one| &one.at).or_else(|| self.members.get(&id)) {
-                Some(at) => (*at, WORKER_BEATS_MISSED_MAX),
+        let interval = WORKER_BEAT.saturating_add(WORKER_BEAT_SPREAD);
+        let (last, max_missed) =
+            match self.heard.get(&id).map(|activity| &activity.at).or_else(|| self.members.get(&id)) {
+                Some(last_seen) => (*last_seen, WORKER_BEATS_MISSED_MAX),
                 None => (self.leads_since, WORKER_BEATS_MISSED_AT_FIRST),
             };
-        now.saturating_sub(last) > beat.saturating_mul(missed)
+        now.saturating_sub(last) > interval.saturating_mul(max_missed)
     }
 }
 
@@ -144,8 +144,8 @@ mod tests {
         use NodeStatus::{Down, Ready, Unknown};
         let mut presence = Presence::from(secs(0));
         presence.begin(id(1), session(1), secs(10)).unwrap();
-        let changes = |presence: &Presence, known, now| {
-            presence.changes([(id(1), known)].into_iter(), secs(now))
+        let changes = |presence: &Presence, status, now| {
+            presence.changes([(id(1), status)].into_iter(), secs(now))
         };
         assert_eq!(changes(&presence, Unknown, 10), [(id(1), Ready)]);
         assert_eq!(changes(&presence, Ready, 26), []);
@@ -168,8 +168,8 @@ mod tests {
         let changes = |now| presence.changes([(id(1), NodeStatus::Ready)].into_iter(), secs(now));
         assert_eq!(changes(133), []);
         assert_eq!(changes(134), [(id(1), NodeStatus::Down)]);
-        let gone = presence.changes([(id(1), NodeStatus::Down)].into_iter(), secs(101));
-        assert_eq!(gone, [], "a node is not ready until it is heard from");
+        let while_down = presence.changes([(id(1), NodeStatus::Down)].into_iter(), secs(101));
+        assert_eq!(while_down, [], "a node is not ready until it is heard from");
     }
 
     #[test]
@@ -180,16 +180,16 @@ mod tests {
         assert!(!presence.beat(id(1), session(1), secs(2)));
         assert!(!presence.beat(id(2), session(2), secs(2)));
         assert!(presence.beat(id(1), session(2), secs(2)));
-        presence.keep(|known| known != id(1));
+        presence.keep(|node| node != id(1));
         assert!(!presence.beat(id(1), session(2), secs(3)), "it was removed");
     }
 
     #[test]
     fn new_sessions_are_rate_limited_per_node() {
         let mut presence = Presence::from(secs(0));
-        for (now, may) in [(0, true), (1, true), (7, true), (7, false), (8, true), (9, true)] {
-            let begun = presence.begin(id(1), session(1), secs(now));
-            assert_eq!(begun.is_ok(), may, "at {now}");
+        for (now, is_allowed) in [(0, true), (1, true), (7, true), (7, false), (8, true), (9, true)] {
+            let result = presence.begin(id(1), session(1), secs(now));
+            assert_eq!(result.is_ok(), is_allowed, "at {now}");
         }
         assert!(presence.begin(id(2), session(1), secs(7)).is_ok(), "each node has its own limit");
     }

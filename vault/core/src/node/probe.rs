@@ -23,20 +23,20 @@ pub struct ServingStatus {
 
 /// Returns the problems that the node cannot recover from without a restart. Empty if it is
 /// healthy.
-pub fn unhealthy(standing: ProbeState) -> Vec<String> {
-    match standing {
+pub fn unhealthy(state: ProbeState) -> Vec<String> {
+    match state {
         ProbeState::NoCluster | ProbeState::Locked => Vec::new(),
         ProbeState::Manager(serving) => {
-            let hangs = |ms| format!("the disk has not responded for {ms} ms");
-            serving.disk_stalled_ms.map(hangs).into_iter().collect()
+            let to_message = |ms| format!("the disk has not responded for {ms} ms");
+            serving.disk_stalled_ms.map(to_message).into_iter().collect()
         }
     }
 }
 
 /// Returns the reasons that the node should not receive requests. Empty if it is ready.
-pub fn unready(standing: ProbeState) -> Vec<String> {
-    let mut reasons = unhealthy(standing);
-    match standing {
+pub fn unready(state: ProbeState) -> Vec<String> {
+    let mut reasons = unhealthy(state);
+    match state {
         ProbeState::NoCluster => {
             reasons.push(
                 "this node is not in a cluster: run coffer cluster init or coffer cluster join"
@@ -66,27 +66,27 @@ mod tests {
 
     #[test]
     fn probes_reflect_the_nodes_state() {
-        let fine = ServingStatus { disk_stalled_ms: None, has_leader: true, is_caught_up: true };
-        let leaderless = ServingStatus { has_leader: false, is_caught_up: false, ..fine };
-        for (standing, is_healthy, unready_by) in [
-            (ProbeState::Manager(fine), true, None),
+        let healthy = ServingStatus { disk_stalled_ms: None, has_leader: true, is_caught_up: true };
+        let leaderless = ServingStatus { has_leader: false, is_caught_up: false, ..healthy };
+        for (state, is_healthy, expected_reason) in [
+            (ProbeState::Manager(healthy), true, None),
             (ProbeState::Locked, true, Some("locked")),
             (ProbeState::NoCluster, true, Some("not in a cluster")),
             (ProbeState::Manager(leaderless), true, Some("no leader")),
             (
-                ProbeState::Manager(ServingStatus { is_caught_up: false, ..fine }),
+                ProbeState::Manager(ServingStatus { is_caught_up: false, ..healthy }),
                 true,
                 Some("caught up"),
             ),
             (
-                ProbeState::Manager(ServingStatus { disk_stalled_ms: Some(1_200), ..fine }),
+                ProbeState::Manager(ServingStatus { disk_stalled_ms: Some(1_200), ..healthy }),
                 false,
                 Some("1200 ms"),
             ),
         ] {
-            assert_eq!(unhealthy(standing).is_empty(), is_healthy, "{standing:?}");
-            let reasons = unready(standing);
-            match unready_by {
+            assert_eq!(unhealthy(state).is_empty(), is_healthy, "{state:?}");
+            let reasons = unready(state);
+            match expected_reason {
                 None => assert_eq!(reasons, Vec::<String>::new()),
                 Some(text) => {
                     assert!(reasons.len() == 1 && reasons[0].contains(text), "{reasons:?}");

@@ -77,13 +77,13 @@ impl Seat {
     pub fn after(self, change: SeatChange) -> Option<Self> {
         match change {
             SeatChange::Admit { replaces, key } => {
-                let fits = self.peer_key == replaces && self.demotion.is_none();
-                fits.then(|| Self::with_key(key))
+                let is_valid = self.peer_key == replaces && self.demotion.is_none();
+                is_valid.then(|| Self::with_key(key))
             }
             SeatChange::AddKey { current, next } => {
-                let fits = self.peer_key == Some(current) && self.next_key != Some(next);
+                let is_valid = self.peer_key == Some(current) && self.next_key != Some(next);
                 let next_key = Some(next);
-                fits.then_some(Self {
+                is_valid.then_some(Self {
                     next_key,
                     is_next_key_known: false,
                     is_key_due: false,
@@ -95,8 +95,8 @@ impl Seat {
             }
             SeatChange::UseKey(key) => {
                 let peer_key = Some(key);
-                let used = Self { peer_key, next_key: None, is_next_key_known: false, ..self };
-                (self.next_key == peer_key).then_some(used)
+                let switched = Self { peer_key, next_key: None, is_next_key_known: false, ..self };
+                (self.next_key == peer_key).then_some(switched)
             }
             SeatChange::StartDemotion => {
                 self.demotion.map(|_| Self { demotion: Some(Demotion::Started), ..self })
@@ -105,8 +105,8 @@ impl Seat {
                 (self.demotion == Some(Demotion::Started)).then(Self::default)
             }
             SeatChange::SeeRemoval(index) => {
-                let fits = self.unseen_removal == Some(index);
-                fits.then_some(Self { unseen_removal: None, ..self })
+                let is_valid = self.unseen_removal == Some(index);
+                is_valid.then_some(Self { unseen_removal: None, ..self })
             }
         }
     }

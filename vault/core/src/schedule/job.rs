@@ -57,7 +57,7 @@ impl JobProgress {
             slots.entry((task.slot, node)).or_default().push(task);
         }
         let now = state.clock();
-        let takes = |id| {
+        let accepts_tasks = |id| {
             eligibility(state.node(id).map(Arc::as_ref), Some(&job.spec), now)
                 == NodeEligibility::Accepts
         };
@@ -65,19 +65,19 @@ impl JobProgress {
         for ((_, node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             let stage = stage(job, &tasks);
-            let runs = tasks
+            let is_running = tasks
                 .iter()
                 .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
             // In a global job, a node that accepts no new tasks still counts toward the total if it
             // has a running or finished task.
-            let is_beside = node.is_some_and(|node| !takes(node))
-                && (runs || [Stage::Completed, Stage::Failed].contains(&stage));
-            for (count, counts) in [
-                (&mut progress.wanted, is_beside),
+            let is_extra = node.is_some_and(|node| !accepts_tasks(node))
+                && (is_running || [Stage::Completed, Stage::Failed].contains(&stage));
+            for (count, is_counted) in [
+                (&mut progress.wanted, is_extra),
                 (&mut progress.completed, stage == Stage::Completed),
                 (&mut progress.failed, stage == Stage::Failed),
             ] {
-                *count = count.saturating_add(counts.into());
+                *count = count.saturating_add(is_counted.into());
             }
         }
         progress
@@ -85,15 +85,15 @@ impl JobProgress {
 
     /// Returns how many tasks should be running now.
     pub(super) fn to_run(self, spec: &ServiceSpec) -> u64 {
-        let left = self.wanted.saturating_sub(self.completed).saturating_sub(self.failed);
-        if spec.is_global() { left } else { left.min(spec.concurrency()) }
+        let remaining = self.wanted.saturating_sub(self.completed).saturating_sub(self.failed);
+        if spec.is_global() { remaining } else { remaining.min(spec.concurrency()) }
     }
 }
 
 impl<'a> Planner<'a> {
     /// Plans a job, starting its slots in order. Tasks from an earlier run are stopped, and count
     /// as running until they exit.
-    pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], own: &mut Load) {
+    pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], service_load: &mut Load) {
         let is_busy = |slot: &&Slot<'_>| {
             stage(job, &slot.tasks) == Stage::Active
                 || slot.live().any(|task| {
@@ -104,8 +104,8 @@ impl<'a> Planner<'a> {
                 })
         };
         let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
-        let most = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
-        let mut room = most.saturating_sub(busy);
+        let max = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
+        let mut capacity = max.saturating_sub(busy);
         let is_paused = self.state.is_run_paused(job);
         for slot in slots {
             self.trim(job, &slot.tasks);
@@ -117,9 +117,9 @@ impl<'a> Planner<'a> {
                 continue;
             }
             match stage(job, &slot.tasks) {
-                Stage::Active => drop(self.fill(job, slot, own)),
-                Stage::Open if room > 0 => {
-                    room = room.saturating_sub(self.fill(job, slot, own).into());
+                Stage::Active => drop(self.fill(job, slot, service_load)),
+                Stage::Open if capacity > 0 => {
+                    capacity = capacity.saturating_sub(self.fill(job, slot, service_load).into());
                 }
                 Stage::Open | Stage::Completed | Stage::Failed => {}
             }
@@ -136,6 +136,6 @@ impl<'a> Planner<'a> {
 }
 
 /// Returns whether this task must be kept to record that a job's slot has completed.
-pub(super) fn is_record(of: &Service, task: &Task) -> bool {
-    of.spec.is_job() && task.spec_index == of.spec_index && task.status.state == TaskState::Complete
+pub(super) fn is_record(service: &Service, task: &Task) -> bool {
+    service.spec.is_job() && task.spec_index == service.spec_index && task.status.state == TaskState::Complete
 }

@@ -62,9 +62,9 @@ pub(super) fn eligibility(
     match (node.status, node.availability) {
         (NodeStatus::Down | NodeStatus::Unknown, _) => {
             let heard_secs = node.trust.heard_secs;
-            let is_given_up =
+            let has_timed_out =
                 heard_secs > 0 && heard_secs.saturating_add(NODE_LOST_SECS) <= now.secs();
-            if is_given_up { NodeEligibility::Gone } else { NodeEligibility::Lost }
+            if has_timed_out { NodeEligibility::Gone } else { NodeEligibility::Lost }
         }
         // The node is reachable, but no longer runs tasks.
         (NodeStatus::Ready, _) if !runs_tasks(node) => NodeEligibility::Gone,
@@ -84,8 +84,8 @@ pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
     }
     let spec = Some(&service.spec);
     let now = state.clock();
-    let takes = |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
-    u64::try_from(state.nodes().filter(takes).count()).unwrap_or(u64::MAX)
+    let accepts_tasks = |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
+    u64::try_from(state.nodes().filter(accepts_tasks).count()).unwrap_or(u64::MAX)
 }
 
 /// A reason that a node cannot accept another task. Reasons are reported in this order.
@@ -141,26 +141,26 @@ impl Obstacle {
 
 /// Returns why no node can accept another task of a service, or `None` if one can or the service
 /// has all its tasks.
-pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<String> {
+pub(super) fn obstacle(state: &State, service: &Service, desired: u64) -> Option<String> {
     let spec = Some(&service.spec);
     let now = state.clock();
-    let taken = if has_claim(&service.spec.task) {
+    let reservations = if has_claim(&service.spec.task) {
         Reservations::of(state)
     } else {
         Reservations::default()
     };
     let tasks = state.tasks().of_service(service.id);
-    let own = Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
+    let service_load = Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
     let mut counts: BTreeMap<Obstacle, usize> = BTreeMap::new();
-    let mut is_taken = false;
+    let mut is_placeable = false;
     let mut unconfirmed = None;
     for node in state.nodes() {
-        let is_full = own.is_full(node.id, service.spec.placement.max_per_node);
-        let why = match eligibility(Some(node), spec, now) {
+        let is_full = service_load.is_full(node.id, service.spec.placement.max_per_node);
+        let blocker = match eligibility(Some(node), spec, now) {
             NodeEligibility::Accepts if is_full => Obstacle::Full,
-            NodeEligibility::Accepts => match taken.lack(node, &service.spec.task) {
+            NodeEligibility::Accepts => match reservations.lack(node, &service.spec.task) {
                 None if service.spec.is_global() => {
-                    is_taken = true;
+                    is_placeable = true;
                     continue;
                 }
                 None => return None,
@@ -189,35 +189,35 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
             | NodeEligibility::Lost
             | NodeEligibility::Gone => Obstacle::Closed,
         };
-        let count = counts.entry(why).or_default();
+        let count = counts.entry(blocker).or_default();
         *count = count.saturating_add(1);
     }
-    if is_taken {
+    if is_placeable {
         // This global service can run on at least one node, so report only the nodes whose engine
         // is not responding. Those matter because a global service's tasks cannot move to another
         // node.
-        counts.retain(|why, _| *why == Obstacle::SilentEngine);
+        counts.retain(|blocker, _| *blocker == Obstacle::SilentEngine);
         unconfirmed = None;
     }
     // With start-first updates, new tasks run alongside the old ones, so the old ones do not count.
-    let is_beside = service.spec.update.order == Order::StartFirst;
+    let is_start_first = service.spec.update.order == Order::StartFirst;
     let live = state.tasks().of_service(service.id).filter(|task| {
-        !task.status.state.has_ended() && (!is_beside || task.spec_index == service.spec_index)
+        !task.status.state.has_ended() && (!is_start_first || task.spec_index == service.spec_index)
     });
-    let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted;
+    let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= desired;
     // Report nothing if the service has all its tasks and the obstacle affects only new ones. Its
     // own tasks may be what is using up the resources, and running tasks do not need a responsive
     // engine.
-    if counts.is_empty() || has_all && counts.keys().any(|why| why.is_for_next_task()) {
+    if counts.is_empty() || has_all && counts.keys().any(|blocker| blocker.is_for_next_task()) {
         return None;
     }
-    let why: Vec<_> = counts.into_iter().map(|(why, count)| why.describe(count)).collect();
-    let why = format!("no suitable node ({})", why.join("; "));
+    let reasons: Vec<_> = counts.into_iter().map(|(blocker, count)| blocker.describe(count)).collect();
+    let message = format!("no suitable node ({})", reasons.join("; "));
     Some(match unconfirmed {
         Some(id) => format!(
-            "{why}. This service's tasks read secrets. If you have verified the node's hostname and labels, run: coffer node confirm {id}"
+            "{message}. This service's tasks read secrets. If you have verified the node's hostname and labels, run: coffer node confirm {id}"
         ),
-        None => why,
+        None => message,
     })
 }
 
@@ -238,9 +238,9 @@ impl Load {
         *count = count.saturating_add(1);
     }
 
-    /// Returns whether a node has at least `most` tasks. 0 means no limit.
-    fn is_full(&self, node: NodeId, most: u64) -> bool {
-        most > 0 && u64::try_from(self.on(node)).unwrap_or(u64::MAX) >= most
+    /// Returns whether a node has at least `max` tasks. 0 means no limit.
+    fn is_full(&self, node: NodeId, max: u64) -> bool {
+        max > 0 && u64::try_from(self.on(node)).unwrap_or(u64::MAX) >= max
     }
 
     fn on(&self, node: NodeId) -> usize {
@@ -257,33 +257,33 @@ impl Load {
 pub(super) fn choose(
     nodes: &[&Arc<Node>],
     service: &ServiceSpec,
-    own: &Load,
-    all: &Load,
-    taken: &Reservations,
-    row: &RejectionStreak,
+    service_load: &Load,
+    total_load: &Load,
+    reservations: &Reservations,
+    streak: &RejectionStreak,
     rejecting: &RejectingNodes,
 ) -> Option<NodeId> {
-    let takes = |node: &&&Arc<Node>| {
+    let accepts_tasks = |node: &&&Arc<Node>| {
         service.admits(node)
-            && !own.is_full(node.id, service.placement.max_per_node)
-            && taken.lack(node, &service.task).is_none()
+            && !service_load.is_full(node.id, service.placement.max_per_node)
+            && reservations.lack(node, &service.task).is_none()
     };
-    let mut left: Vec<_> = nodes.iter().filter(takes).collect();
-    row.narrow(rejecting, &mut left);
+    let mut candidates: Vec<_> = nodes.iter().filter(accepts_tasks).collect();
+    streak.narrow(rejecting, &mut candidates);
     for preference in &service.placement.preferences {
         let has_group =
             |node: &Node| !service.task.reads_secrets() || preference.is_confirmed_for(node);
         let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
-        for node in left.iter().filter(|node| has_group(node)) {
+        for node in candidates.iter().filter(|node| has_group(node)) {
             let count = groups.entry(preference.group(node)).or_default();
-            *count = count.saturating_add(own.on(node.id));
+            *count = count.saturating_add(service_load.on(node.id));
         }
-        let least = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
-        let Some((least, _)) = least else { continue };
-        left.retain(|node| !has_group(node) || preference.group(node) == least);
+        let least_loaded = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
+        let Some((least_loaded, _)) = least_loaded else { continue };
+        candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
     }
-    let busy = |node: &&&&Arc<Node>| (own.on(node.id), all.on(node.id), node.id);
-    left.iter().min_by_key(busy).map(|node| node.id)
+    let rank = |node: &&&&Arc<Node>| (service_load.on(node.id), total_load.on(node.id), node.id);
+    candidates.iter().min_by_key(rank).map(|node| node.id)
 }
 
 #[cfg(test)]

@@ -27,20 +27,20 @@ pub struct ServiceTroubles {
 
 /// Finds unhealthy services by checking every slot of every service.
 pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
-    let mut found = ServiceTroubles::default();
+    let mut problems = ServiceTroubles::default();
     for service in state.services().iter() {
         let slots = slots(state, service, now);
         if slots.iter().any(|slot| slot.is_crashing(now)) {
-            found.crashing.push(service.spec.name.to_string());
+            problems.crashing.push(service.spec.name.to_string());
         } else if slots.iter().any(|slot| slot.is_empty_for_long(state, now))
             && !is_job_with_queued_slots(state, service)
         {
-            found.short.push(service.spec.name.to_string());
+            problems.short.push(service.spec.name.to_string());
         }
     }
-    found.crashing.sort_unstable();
-    found.short.sort_unstable();
-    found
+    problems.crashing.sort_unstable();
+    problems.short.sort_unstable();
+    problems
 }
 
 /// Returns whether the service is a job that could start another task. If so, its empty slots are
@@ -60,15 +60,15 @@ struct DesiredSlot<'a> {
 
 fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<DesiredSlot<'a>> {
     let spec = &service.spec;
-    let changed = service.meta.updated_at;
+    let last_change = service.meta.updated_at;
     let slot = |since| DesiredSlot { service, since, tasks: Vec::new() };
     let mut slots: BTreeMap<(u64, Option<NodeId>), DesiredSlot<'a>> = if spec.is_global() {
         let nodes = state.nodes();
         let nodes = nodes
             .filter(|node| eligibility(Some(node), Some(spec), now) == NodeEligibility::Accepts);
-        nodes.map(|node| ((0, Some(node.id)), slot(changed.max(changed_at(node))))).collect()
+        nodes.map(|node| ((0, Some(node.id)), slot(last_change.max(changed_at(node))))).collect()
     } else {
-        (1..=spec.replicas).map(|number| ((number, None), slot(changed))).collect()
+        (1..=spec.replicas).map(|number| ((number, None), slot(last_change))).collect()
     };
     let mut tasks: Vec<_> = state.tasks().of_service(service.id).collect();
     tasks.sort_by_key(|task| (task.created_index, task.id));
@@ -82,8 +82,8 @@ fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<Desi
 
 /// Returns when a node last came up, went down or was updated.
 fn changed_at(node: &Node) -> Timestamp {
-    let came_or_went = Timestamp::from_nanos(node.trust.heard_secs.saturating_mul(1_000_000_000));
-    came_or_went.max(node.meta.updated_at)
+    let status_changed_at = Timestamp::from_nanos(node.trust.heard_secs.saturating_mul(1_000_000_000));
+    status_changed_at.max(node.meta.updated_at)
 }
 
 impl DesiredSlot<'_> {
@@ -101,7 +101,7 @@ impl DesiredSlot<'_> {
         let has_crashed = |task: &&&Task| {
             [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
                 && task.spec_index == self.service.spec_index
-                && task.started.is_none_or(|at| task.status.at < at.plus(CRASH_WITHIN_NS))
+                && task.started.is_none_or(|started| task.status.at < started.plus(CRASH_WITHIN_NS))
         };
         let ended = self.tasks.iter().rev().filter(|task| task.status.state.has_ended());
         ended.take_while(has_crashed).count() >= CRASHES_IN_A_ROW
@@ -114,10 +114,10 @@ impl DesiredSlot<'_> {
         let mut timeout_ns = TASK_MISSING_NS;
         for task in &self.tasks {
             let node = state.node(task.node);
-            let is_heard = node.is_some_and(|node| node.status == NodeStatus::Ready);
-            let changed = if task.status.state.has_ended() {
+            let is_reachable = node.is_some_and(|node| node.status == NodeStatus::Ready);
+            let last_change = if task.status.state.has_ended() {
                 task.status.at
-            } else if !is_heard {
+            } else if !is_reachable {
                 // The task's last report may be stale, so treat the task as lost along with its
                 // node.
                 node.map_or(task.status.at, |node| changed_at(node))
@@ -127,7 +127,7 @@ impl DesiredSlot<'_> {
                 timeout_ns = self.start_ns();
                 task.created_at
             };
-            since = since.max(changed);
+            since = since.max(last_change);
         }
         !self.is_finished() && since.plus(self.service.spec.restart.delay_ns).plus(timeout_ns) < now
     }
@@ -136,7 +136,7 @@ impl DesiredSlot<'_> {
     /// the check first passes.
     fn start_ns(&self) -> u64 {
         let health = self.service.spec.task.health.iter();
-        let times = health.flat_map(|health| [health.start_period_ns, health.interval_ns]);
-        times.fold(TASK_STARTING_NS, u64::saturating_add)
+        let periods = health.flat_map(|health| [health.start_period_ns, health.interval_ns]);
+        periods.fold(TASK_STARTING_NS, u64::saturating_add)
     }
 }

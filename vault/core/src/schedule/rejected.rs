@@ -48,8 +48,8 @@ impl RejectionStreak {
     /// newest.
     pub(super) fn of(tasks: &[&Arc<Task>]) -> Self {
         let newest = tasks.last().map(|task| task.spec_index);
-        let is_of_row = |task: &&&Arc<Task>| is_rejected(task) && Some(task.spec_index) == newest;
-        Self(tasks.iter().rev().take_while(is_of_row).map(|task| task.node).collect())
+        let is_in_streak = |task: &&&Arc<Task>| is_rejected(task) && Some(task.spec_index) == newest;
+        Self(tasks.iter().rev().take_while(is_in_streak).map(|task| task.node).collect())
     }
 
     /// Returns the number of rejected tasks.
@@ -60,8 +60,8 @@ impl RejectionStreak {
     /// Narrows `nodes` to the best candidates for the next attempt.
     pub(super) fn narrow(&self, rejecting: &RejectingNodes, nodes: &mut Vec<&&Arc<Node>>) {
         let rank = |node: &Node| {
-            let times = self.0.iter().filter(|by| **by == node.id).count();
-            (times, rejecting.0.contains(&node.id))
+            let rejections = self.0.iter().filter(|id| **id == node.id).count();
+            (rejections, rejecting.0.contains(&node.id))
         };
         let best = nodes.iter().map(|node| rank(node)).min();
         nodes.retain(|node| Some(rank(node)) == best);

@@ -39,11 +39,11 @@ fn ports(claim: &Claim) -> impl Iterator<Item = (Protocol, u16)> {
 impl Reservations {
     /// Sums the reservations of all tasks that have not exited.
     pub(super) fn of(state: &State) -> Self {
-        let mut taken = Self::default();
+        let mut reservations = Self::default();
         for task in state.tasks().iter().filter(|task| !task.status.state.has_ended()) {
-            task.claim.iter().for_each(|claim| taken.add_claim(task.node, claim));
+            task.claim.iter().for_each(|claim| reservations.add_claim(task.node, claim));
         }
-        taken
+        reservations
     }
 
     pub(super) fn add(&mut self, node: NodeId, task: &TaskSpec) {
@@ -66,10 +66,10 @@ impl Reservations {
             return Some(Shortage::Engine);
         }
         let claim = task.claim()?;
-        let none = Share::default();
-        let share = self.0.get(&node.id).unwrap_or(&none);
-        let is_short = |has: u64, taken: u64, wanted: u64| {
-            has > 0 && wanted > 0 && taken.saturating_add(wanted) > has
+        let empty = Share::default();
+        let share = self.0.get(&node.id).unwrap_or(&empty);
+        let is_short = |capacity: u64, used: u64, requested: u64| {
+            capacity > 0 && requested > 0 && used.saturating_add(requested) > capacity
         };
         let machine = &node.machine;
         let reserved = &claim.reserved;
@@ -95,8 +95,8 @@ mod tests {
     fn node_accepts_tasks_up_to_its_capacity() {
         let machine = Machine { nano_cpus: 4, memory_bytes: 100, ..Machine::default() };
         let node = Node { machine, ..Node::clone(cluster().nodes().next().unwrap()) };
-        let silent = Node { machine: Machine::default(), ..node.clone() };
-        let has_claim = |nano_cpus, memory_bytes, port: u16| {
+        let unreported = Node { machine: Machine::default(), ..node.clone() };
+        let claiming = |nano_cpus, memory_bytes, port: u16| {
             let spec = with(image(), |task| {
                 let options = &mut task.image.as_mut().unwrap().options;
                 options.reserved = Reserved { nano_cpus, memory_bytes };
@@ -106,25 +106,25 @@ mod tests {
             });
             spec.task
         };
-        let mut taken = Reservations::default();
-        taken.add(node.id, &has_claim(2, 60, 80));
+        let mut reservations = Reservations::default();
+        reservations.add(node.id, &claiming(2, 60, 80));
         for (task, expected) in [
-            (has_claim(0, 0, 0), None),
-            (has_claim(2, 40, 81), None),
-            (has_claim(3, 0, 0), Some(Shortage::Resources)),
-            (has_claim(0, 41, 0), Some(Shortage::Resources)),
-            (has_claim(0, 0, 80), Some(Shortage::Port)),
+            (claiming(0, 0, 0), None),
+            (claiming(2, 40, 81), None),
+            (claiming(3, 0, 0), Some(Shortage::Resources)),
+            (claiming(0, 41, 0), Some(Shortage::Resources)),
+            (claiming(0, 0, 80), Some(Shortage::Port)),
         ] {
-            assert_eq!(taken.lack(&node, &task), expected, "{task:?}");
+            assert_eq!(reservations.lack(&node, &task), expected, "{task:?}");
         }
-        assert_eq!(taken.lack(&silent, &has_claim(9, 900, 0)), None);
+        assert_eq!(reservations.lack(&unreported, &claiming(9, 900, 0)), None);
         let machine =
             Machine { engine_silent_since: Some(Timestamp::default()), ..Machine::default() };
-        let without_engine = Node { machine, ..silent };
-        assert_eq!(taken.lack(&without_engine, &has_claim(0, 0, 0)), Some(Shortage::Engine));
-        assert_eq!(taken.lack(&without_engine, &spec("command").task), None);
+        let without_engine = Node { machine, ..unreported };
+        assert_eq!(reservations.lack(&without_engine, &claiming(0, 0, 0)), Some(Shortage::Engine));
+        assert_eq!(reservations.lack(&without_engine, &spec("command").task), None);
         assert_eq!(
-            Reservations::default().lack(&node, &has_claim(5, 0, 0)),
+            Reservations::default().lack(&node, &claiming(5, 0, 0)),
             Some(Shortage::Resources)
         );
     }

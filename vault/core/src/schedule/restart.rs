@@ -28,26 +28,26 @@ fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
 /// Returns the next attempt for an exited task, or `None` if it should not be restarted. `rejected`
 /// is the number of consecutive rejections, including this task.
 pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Option<NextAttempt> {
-    let ended = task.status.at;
-    let is_wanted = match (task.status.state, policy.condition) {
+    let ended_at = task.status.at;
+    let should_restart = match (task.status.state, policy.condition) {
         // The task was stopped along with its node or daemon rather than exiting on its own, so the
         // restart policy does not apply.
         (TaskState::Shutdown | TaskState::Orphaned, _) => {
-            return Some(NextAttempt { due: ended, attempt: task.attempt });
+            return Some(NextAttempt { due: ended_at, attempt: task.attempt });
         }
         (_, RestartCondition::Always) => true,
         (state, RestartCondition::OnFailure) => state != TaskState::Complete,
         (_, RestartCondition::Never) => false,
     };
-    let ran_ns = task.started.map_or(0, |started| ended.nanos().saturating_sub(started.nanos()));
-    let is_new_row = policy.window_ns > 0 && ran_ns >= policy.window_ns;
+    let ran_ns = task.started.map_or(0, |started| ended_at.nanos().saturating_sub(started.nanos()));
+    let is_new_window = policy.window_ns > 0 && ran_ns >= policy.window_ns;
     let attempt = match policy.attempts_max {
         0 => 0,
-        _ if is_new_row => 1,
+        _ if is_new_window => 1,
         _ => task.attempt.saturating_add(1),
     };
-    (is_wanted && attempt <= policy.attempts_max)
-        .then(|| NextAttempt { due: ended.plus(delay_ns(policy, rejected)), attempt })
+    (should_restart && attempt <= policy.attempts_max)
+        .then(|| NextAttempt { due: ended_at.plus(delay_ns(policy, rejected)), attempt })
 }
 
 #[cfg(test)]
@@ -111,9 +111,9 @@ mod tests {
         ] {
             let window_ns = window * SECOND;
             let policy = RestartPolicy { condition, delay_ns: 2 * SECOND, attempts_max, window_ns };
-            let found = after(&ended(state, attempt), &policy, 0);
+            let actual = after(&ended(state, attempt), &policy, 0);
             assert_eq!(
-                found, expected,
+                actual, expected,
                 "{condition:?} {attempts_max} {window} {state:?} {attempt}"
             );
         }
@@ -133,8 +133,8 @@ mod tests {
         ] {
             let policy =
                 RestartPolicy { delay_ns: delay_secs * SECOND, ..RestartPolicy::default() };
-            let found = delay_ns(&policy, rejected);
-            assert_eq!(found, expected_secs * SECOND, "{delay_secs} s, {rejected} in a row");
+            let actual = delay_ns(&policy, rejected);
+            assert_eq!(actual, expected_secs * SECOND, "{delay_secs} s, {rejected} in a row");
         }
     }
 }

@@ -52,20 +52,20 @@ struct SlotSummary {
 impl<'a> Rollout<'a> {
     pub(super) fn of(
         service: &'a Service,
-        grounds: ReplacementReasons,
+        reasons: ReplacementReasons,
         slots: &[Slot<'_>],
         now: Timestamp,
     ) -> Self {
         let update = service.update.as_ref();
-        let is_back = update.is_some_and(|update| update.cause == Cause::Rollback);
-        let rules = if is_back { service.spec.rollback } else { service.spec.update };
-        let mut rollout = Self { service, grounds, rules, room: 0, turn: None, wake_at: None };
-        let found = rollout.summarize(slots, update.map_or(0, |update| update.since), now);
+        let is_rollback = update.is_some_and(|update| update.cause == Cause::Rollback);
+        let rules = if is_rollback { service.spec.rollback } else { service.spec.update };
+        let mut rollout = Self { service, grounds: reasons, rules, room: 0, turn: None, wake_at: None };
+        let summary = rollout.summarize(slots, update.map_or(0, |update| update.since), now);
         match update {
-            Some(update) if update.is_in_progress() => rollout.advance(update, &found, now),
+            Some(update) if update.is_in_progress() => rollout.advance(update, &summary, now),
             Some(update)
                 if update.progress == Progress::Paused && !rollout.has_new_values(update) => {}
-            _ => rollout.turn = (found.old > 0).then_some(UpdateTransition::Begin),
+            _ => rollout.turn = (summary.old > 0).then_some(UpdateTransition::Begin),
         }
         rollout
     }
@@ -75,7 +75,7 @@ impl<'a> Rollout<'a> {
         task.spec_index != self.service.spec_index
             || self.grounds.misfits.contains(&task.id)
             || !self.grounds.live.contains(&task.id)
-                && self.grounds.held.as_ref().is_some_and(|(held, _)| task.held != *held)
+                && self.grounds.held.as_ref().is_some_and(|(versions, _)| task.held != *versions)
     }
 
     /// Returns whether the tasks' values have changed since the update was paused. The new values
@@ -85,65 +85,65 @@ impl<'a> Rollout<'a> {
         self.grounds.held.as_ref().is_some_and(|(_, changed_at)| *changed_at > paused_at)
     }
 
-    fn advance(&mut self, update: &Update, found: &SlotSummary, now: Timestamp) {
-        let permille = found.failures.saturating_mul(PERMILLE.into());
-        let allowed = found.slots.saturating_mul(self.rules.failures_permille.into());
-        let failed = found.last_failure.filter(|_| permille > allowed);
+    fn advance(&mut self, update: &Update, summary: &SlotSummary, now: Timestamp) {
+        let permille = summary.failures.saturating_mul(PERMILLE.into());
+        let allowed = summary.slots.saturating_mul(self.rules.failures_permille.into());
+        let failed = summary.last_failure.filter(|_| permille > allowed);
         if let Some(task) = failed.filter(|_| self.rules.on_failure != FailureAction::Continue) {
             // Do not roll back automatically if this update is itself a rollback, or if it was
             // caused by a new secret version, which other services may also be using.
-            let goes_back = self.rules.on_failure == FailureAction::Rollback
+            let should_roll_back = self.rules.on_failure == FailureAction::Rollback
                 && update.cause == Cause::Spec
                 && self.service.previous.is_some();
-            self.turn = Some(if goes_back {
+            self.turn = Some(if should_roll_back {
                 UpdateTransition::RollBack(task)
             } else {
                 UpdateTransition::Pause(task)
             });
             return;
         }
-        if found.old == 0 && found.changing == 0 {
-            let watched = update.started_at.plus(self.rules.monitor_ns).max(found.watched_until);
-            if watched <= now {
+        if summary.old == 0 && summary.changing == 0 {
+            let monitor_end = update.started_at.plus(self.rules.monitor_ns).max(summary.watched_until);
+            if monitor_end <= now {
                 self.turn = Some(UpdateTransition::Finish);
             } else {
-                self.wake(watched);
+                self.wake(monitor_end);
             }
         }
         self.room = match self.rules.parallelism {
             0 => u64::MAX,
-            most => most.saturating_sub(found.changing),
+            max => max.saturating_sub(summary.changing),
         };
     }
 
-    fn wake(&mut self, at: Timestamp) {
-        self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
+    fn wake(&mut self, time: Timestamp) {
+        self.wake_at = Some(self.wake_at.map_or(time, |before| before.min(time)));
     }
 
     fn summarize(&mut self, slots: &[Slot<'_>], since: u64, now: Timestamp) -> SlotSummary {
-        let mut found = SlotSummary::default();
+        let mut summary = SlotSummary::default();
         for slot in slots {
-            found.slots = found.slots.saturating_add(1);
-            let own = slot.tasks.iter().filter(|task| task.created_index > since);
-            for task in own.filter(|task| self.has_failed(task)) {
-                found.failures = found.failures.saturating_add(1);
-                found.last_failure = Some(task.id);
+            summary.slots = summary.slots.saturating_add(1);
+            let new_tasks = slot.tasks.iter().filter(|task| task.created_index > since);
+            for task in new_tasks.filter(|task| self.has_failed(task)) {
+                summary.failures = summary.failures.saturating_add(1);
+                summary.last_failure = Some(task.id);
             }
             // Judge the slot by its newest task that should keep running. Use an exited or stopping
             // task only if there is no such task.
             let newest = slot.staying().last().or_else(|| slot.tasks.last().copied());
             let Some(newest) = newest else { continue };
             if slot.staying().any(|task| self.is_old(task)) {
-                found.old = found.old.saturating_add(1);
+                summary.old = summary.old.saturating_add(1);
             }
             if self.is_changing(newest, since, now) {
-                found.changing = found.changing.saturating_add(1);
+                summary.changing = summary.changing.saturating_add(1);
             }
             let started = newest.started.filter(|_| newest.created_index > since);
-            let watched = started.map(|started| started.plus(self.rules.monitor_ns));
-            found.watched_until = found.watched_until.max(watched.unwrap_or_default());
+            let monitor_end = started.map(|started| started.plus(self.rules.monitor_ns));
+            summary.watched_until = summary.watched_until.max(monitor_end.unwrap_or_default());
         }
-        found
+        summary
     }
 
     /// Returns whether a slot is still being updated, including the delay before the next slot may
@@ -171,12 +171,12 @@ impl<'a> Rollout<'a> {
     /// Returns whether a new task exited on its own within the monitoring period.
     fn has_failed(&self, task: &Task) -> bool {
         let state = task.status.state;
-        let is_over = self.service.spec.restart.condition != RestartCondition::Always;
+        let may_complete = self.service.spec.restart.condition != RestartCondition::Always;
         let is_failure = matches!(state, TaskState::Failed | TaskState::Rejected)
-            || (state == TaskState::Complete && !is_over);
-        let ended = task.status.at;
-        let is_soon =
-            task.started.is_none_or(|started| ended <= started.plus(self.rules.monitor_ns));
-        is_failure && is_soon && task.spec_index == self.service.spec_index
+            || (state == TaskState::Complete && !may_complete);
+        let ended_at = task.status.at;
+        let is_early =
+            task.started.is_none_or(|started| ended_at <= started.plus(self.rules.monitor_ns));
+        is_failure && is_early && task.spec_index == self.service.spec_index
     }
 }

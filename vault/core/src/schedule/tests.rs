@@ -78,11 +78,11 @@ impl Bench {
 
     fn plan(&mut self, ns: u64) -> Plan {
         let next = &mut self.next_id;
-        let mut fresh = || {
+        let mut new_id = || {
             *next += 1;
             task_id(*next)
         };
-        plan(&self.state, Timestamp::from_nanos(ns), &mut fresh)
+        plan(&self.state, Timestamp::from_nanos(ns), &mut new_id)
     }
 
     /// Plans and applies until nothing is left to change; returns the last plan.
@@ -116,7 +116,7 @@ impl Bench {
 
     pub(super) fn live(&self) -> Vec<TaskId> {
         let tasks = self.state.tasks().iter();
-        tasks.filter(|t| t.desired == TaskState::Running).map(|t| t.id).collect()
+        tasks.filter(|task| task.desired == TaskState::Running).map(|task| task.id).collect()
     }
 }
 
@@ -174,7 +174,7 @@ fn unschedulable_service_reports_the_reason() {
         obstacle(&bench.state, bench.state.services().iter().next().unwrap())
     };
     assert_eq!((reason(None, false), reason(None, true)), (None, None), "other nodes can run it");
-    let nowhere = Some("node.labels.disk==ssd");
+    let unsatisfiable = Some("node.labels.disk==ssd");
     for (is_drained, expected) in [
         (false, "no suitable node (scheduling constraints not satisfied on 3 nodes)"),
         (
@@ -182,7 +182,7 @@ fn unschedulable_service_reports_the_reason() {
             "no suitable node (1 node not available for new tasks; scheduling constraints not satisfied on 2 nodes)",
         ),
     ] {
-        assert_eq!(reason(nowhere, is_drained).as_deref(), Some(expected));
+        assert_eq!(reason(unsatisfiable, is_drained).as_deref(), Some(expected));
     }
 }
 
@@ -207,7 +207,7 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let pins = vec![KeyPin([2; 32])];
         let level = Level::known();
         let worker = Node { id, hostname, pins, role: Role::Worker, level, ..first.clone() };
-        let known = worker.reported();
+        let attributes = worker.reported();
         bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
         let drain = Some(Availability::Drain);
         let expected = None;
@@ -224,10 +224,10 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
             obstacle(&bench.state, bench.state.services().get(web.object()).unwrap())
         };
         let hint = format!("run: coffer node confirm {id}");
-        let why = reason(&bench);
-        assert_eq!(why.is_none(), is_placed, "{constraint}: {why:?}");
-        assert!(why.is_none_or(|why| why.ends_with(&hint)), "{constraint}");
-        bench.apply(0, Action::Node(NodeAction::Confirm(id, known)));
+        let message = reason(&bench);
+        assert_eq!(message.is_none(), is_placed, "{constraint}: {message:?}");
+        assert!(message.is_none_or(|message| message.ends_with(&hint)), "{constraint}");
+        bench.apply(0, Action::Node(NodeAction::Confirm(id, attributes)));
         assert_eq!(reason(&bench), None, "{constraint}, confirmed");
     }
 }
@@ -237,14 +237,14 @@ fn images_run_only_on_nodes_with_an_engine() {
     let mut bench = Bench::with(2, image());
     let reason =
         |bench: &Bench| obstacle(&bench.state, bench.state.services().iter().next().unwrap());
-    let without =
+    let no_engine =
         "no suitable node (no engine for images on 2 nodes: set COFFERD_RUNNER=docker for cofferd)";
-    assert_eq!(reason(&bench).as_deref(), Some(without));
+    assert_eq!(reason(&bench).as_deref(), Some(no_engine));
     let Node { id, addr, hostname, engine_version, .. } =
         Node::clone(bench.state.nodes().next().unwrap());
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let place = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
-    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
+    let description = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     assert_eq!(reason(&bench), None);
     bench.settle(0);
     let [task] = bench.live()[..] else { panic!("expected exactly one task") };
@@ -264,8 +264,8 @@ fn certificates_keep_tasks_off_stock_engines() {
     let mut service = Service::clone(bench.state.services().iter().next().unwrap());
     assert_eq!(obstacle(&bench.state, &service), None);
     service.spec = with(image(), |task| task.certificates = vec![CertificateGrant::new("web")]);
-    let why = obstacle(&bench.state, &service).unwrap();
-    assert!(why.contains("need cofferd, but only Docker Engine runs on 1 node"), "{why}");
+    let reason = obstacle(&bench.state, &service).unwrap();
+    assert!(reason.contains("need cofferd, but only Docker Engine runs on 1 node"), "{reason}");
 }
 
 #[test]
@@ -278,15 +278,15 @@ fn host_port_is_exclusive_to_one_task() {
     let nodes: Vec<_> = bench.state.nodes().map(|node| Node::clone(node)).collect();
     for Node { id, addr, hostname, engine_version, .. } in nodes {
         let machine = Some(Machine { runs_images: true, ..Machine::default() });
-        let place =
+        let description =
             ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
-        bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
+        bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     }
     bench.settle(0);
     assert_eq!(bench.live().len(), 2, "one on each node");
     let service = bench.state.services().iter().next().unwrap();
-    let why = "no suitable node (host-mode port already in use on 2 nodes)";
-    assert_eq!(obstacle(&bench.state, service).as_deref(), Some(why));
+    let reason = "no suitable node (host-mode port already in use on 2 nodes)";
+    assert_eq!(obstacle(&bench.state, service).as_deref(), Some(reason));
     let id = service.id;
     let fewer = ServiceSpec { replicas: 2, ..service.spec.clone() };
     let update = UpdateService { id, expected: None, spec: Box::new(fewer) };
@@ -294,13 +294,13 @@ fn host_port_is_exclusive_to_one_task() {
     let service = bench.state.services().iter().next().unwrap();
     assert_eq!(obstacle(&bench.state, service), None, "the service has all its replicas");
     // A start-first update would need the port for both the old and the new task.
-    let mut other = with(service.spec.clone(), |task| task.env.push("A=1".into()));
-    other.update.order = Order::StartFirst;
-    let update = UpdateService { id, expected: None, spec: Box::new(other) };
+    let mut start_first = with(service.spec.clone(), |task| task.env.push("A=1".into()));
+    start_first.update.order = Order::StartFirst;
+    let update = UpdateService { id, expected: None, spec: Box::new(start_first) };
     bench.apply(0, Action::Service(ServiceAction::Update(update)));
     bench.settle(0);
     let service = bench.state.services().iter().next().unwrap();
-    assert_eq!(obstacle(&bench.state, service).as_deref(), Some(why));
+    assert_eq!(obstacle(&bench.state, service).as_deref(), Some(reason));
     // A removed service's task holds its port until it exits.
     let next = ServiceSpec { name: ServiceName::parse("next").unwrap(), ..service.spec.clone() };
     bench.apply(0, Action::Service(ServiceAction::Remove(id)));
@@ -324,9 +324,9 @@ fn exited_task_is_replaced_only_after_the_delay() {
     assert_ne!(bench.live()[0], first);
 }
 
-/// Creates a slot with the given history limit and ten tasks that exited in state `end`. The next
+/// Creates a slot with the given history limit and ten tasks that exited in state `exit_state`. The next
 /// task starts running at 100 s.
-fn with_history(task_history: Option<u32>, end: TaskState) -> Bench {
+fn with_history(task_history: Option<u32>, exit_state: TaskState) -> Bench {
     let mut bench = Bench::with_replicas(1);
     bench.apply(
         0,
@@ -339,7 +339,7 @@ fn with_history(task_history: Option<u32>, end: TaskState) -> Bench {
         let now = round * 10 * SECOND;
         bench.settle(now);
         let task = bench.live()[0];
-        bench.report(now, task, if round < 10 { end } else { TaskState::Running });
+        bench.report(now, task, if round < 10 { exit_state } else { TaskState::Running });
     }
     bench
 }
@@ -441,23 +441,23 @@ fn container_status_survives_reports_that_omit_it() {
     bench.settle(0);
     let task = bench.live()[0];
     let container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports: Vec::new() }));
-    let known = Task::clone(bench.state.tasks().get(task).unwrap());
+    let stored = Task::clone(bench.state.tasks().get(task).unwrap());
     let status =
-        TaskStatus { state: TaskState::Running, container: container.clone(), ..known.status };
+        TaskStatus { state: TaskState::Running, container: container.clone(), ..stored.status };
     let report = TaskReport { task, status, held: None, seen: 0 };
-    bench.apply(0, Action::Service(ServiceAction::ReportTasks(known.node, vec![report])));
+    bench.apply(0, Action::Service(ServiceAction::ReportTasks(stored.node, vec![report])));
     bench.report(SECOND, task, TaskState::Failed);
     assert_eq!(bench.state.tasks().get(task).unwrap().status.container, container);
 }
 
 #[test]
 fn tasks_run_only_on_matching_platforms() {
-    let refused = Some("no suitable node (unsupported platform on 1 node)");
+    let unsupported = Some("no suitable node (unsupported platform on 1 node)");
     for (os, architecture, expected) in [
         ("linux", "amd64", None),
         ("", "", None),
-        ("linux", "arm64", refused),
-        ("windows", "", refused),
+        ("linux", "arm64", unsupported),
+        ("windows", "", unsupported),
     ] {
         let platform = Platform { os: os.to_owned(), architecture: architecture.to_owned() };
         let placement = Placement::default().on(vec![platform]).unwrap();
@@ -484,7 +484,7 @@ fn network_permission_is_needed_to_join_or_change_aliases() {
     let id = Bench::service();
     let update =
         |spec| Action::Service(ServiceAction::Update(UpdateService { id, expected: None, spec }));
-    for (action, needs) in [
+    for (action, right_count) in [
         (Action::Service(ServiceAction::Create(id, in_shop("web", "old"))), 2),
         (update(in_shop("web", "new")), 1),
         (update(in_shop("db", "old")), 2),
@@ -495,6 +495,6 @@ fn network_permission_is_needed_to_join_or_change_aliases() {
             2,
         ),
     ] {
-        assert_eq!(bench.state.needs(&action, Timestamp::default()).len(), needs, "{action:?}");
+        assert_eq!(bench.state.needs(&action, Timestamp::default()).len(), right_count, "{action:?}");
     }
 }

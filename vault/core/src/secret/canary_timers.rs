@@ -30,33 +30,33 @@ pub struct CanaryTimers(BTreeMap<(ObjectId, u32), Timestamp>);
 type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
 
 /// Returns a decision for every canary that has passed or failed by `now`.
-pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<Decision> {
-    let mut together = RotationGroups::new();
-    let mut known = std::mem::take(watched);
+pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<Decision> {
+    let mut groups = RotationGroups::new();
+    let mut previous = std::mem::take(timers);
     let followers = followers(state);
-    let mut firsts = CanaryTargets::new();
+    let mut canary_targets = CanaryTargets::new();
     for class in [Class::Secret, Class::Config] {
         for object in state.canaries(class) {
             let Some(version) = object.pending() else { continue };
             let key = (object.id, version.number);
             let trial = Trial { state, object, version };
             let (mut verdict, monitor_ns) =
-                trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut firsts);
+                trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut canary_targets);
             if let Some(author) = state.revoked_canary_author(class, object, now) {
                 let reason = format!(
                     "{author} started the canary but is no longer allowed to change this {class}"
                 );
                 verdict = Verdict::Failed(Failure { service: String::new(), reason });
             }
-            let since = known.0.remove(&key).unwrap_or(now);
+            let since = previous.0.remove(&key).unwrap_or(now);
             let is_early = now < since.plus(monitor_ns);
             if verdict == Verdict::Healthy {
-                watched.0.insert(key, since);
+                timers.0.insert(key, since);
             }
             if verdict == Verdict::Healthy && is_early {
                 verdict = Verdict::Wait;
             }
-            together
+            groups
                 .entry((class, object.canary_started_at(version)))
                 .or_default()
                 .push((key, verdict));
@@ -65,7 +65,7 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<
     let outcomes = state.canary_outcomes().map(|(_, outcome)| outcome);
     let aborted = outcomes.filter(|outcome| outcome.result == CanaryResult::Aborted);
     let aborted: BTreeSet<_> = aborted.map(|outcome| outcome.started_at).collect();
-    let decisions = together.into_iter().filter_map(|((class, started_at), objects)| {
+    let decisions = groups.into_iter().filter_map(|((class, started_at), objects)| {
         // Objects that were rotated together pass or fail together.
         let (targets, verdicts): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
         let failure = match verdicts
@@ -109,21 +109,21 @@ pub(crate) fn can_be_tried(state: &State, object: ObjectId) -> bool {
 /// of its specs that receive live updates of the object. This makes one pass over the services,
 /// regardless of the number of canaries.
 fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
-    let mut all = BTreeMap::<_, Vec<_>>::new();
+    let mut by_object = BTreeMap::<_, Vec<_>>::new();
     for service in state.services().iter().filter(|service| !service.spec.is_job()) {
-        let mut own = BTreeMap::<_, BTreeSet<u64>>::new();
+        let mut specs_by_object = BTreeMap::<_, BTreeSet<u64>>::new();
         for (index, task) in
             service.former.iter().chain([(&service.spec_index, &service.spec.task)])
         {
-            let tried =
-                followed(task).filter(|id| state.any_value(*id).is_some_and(|one| one.canary > 0));
-            tried.for_each(|id| _ = own.entry(id).or_default().insert(*index));
+            let canaries =
+                followed(task).filter(|id| state.any_value(*id).is_some_and(|object| object.canary > 0));
+            canaries.for_each(|id| _ = specs_by_object.entry(id).or_default().insert(*index));
         }
-        for (id, specs) in own {
-            all.entry(id).or_default().push(Follower { service, specs });
+        for (id, specs) in specs_by_object {
+            by_object.entry(id).or_default().push(Follower { service, specs });
         }
     }
-    all
+    by_object
 }
 
 struct Follower<'a> {
@@ -143,56 +143,56 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     /// Returns the worst verdict among the services, and how long their tasks must stay healthy.
-    fn verdict(&self, followers: &[Follower<'_>], firsts: &mut CanaryTargets) -> (Verdict, u64) {
+    fn verdict(&self, followers: &[Follower<'_>], canary_targets: &mut CanaryTargets) -> (Verdict, u64) {
         let verdicts = followers.iter().map(|follower| {
-            (self.judge_service(follower, firsts), follower.service.spec.update.monitor_ns)
+            (self.judge_service(follower, canary_targets), follower.service.spec.update.monitor_ns)
         });
-        verdicts.fold((Verdict::Healthy, 0), |(worst, most), (verdict, monitor_ns)| {
-            (worst.max(verdict), most.max(monitor_ns))
+        verdicts.fold((Verdict::Healthy, 0), |(worst, longest), (verdict, monitor_ns)| {
+            (worst.max(verdict), longest.max(monitor_ns))
         })
     }
 
-    fn judge_service(&self, follower: &Follower<'_>, firsts: &mut CanaryTargets) -> Verdict {
+    fn judge_service(&self, follower: &Follower<'_>, canary_targets: &mut CanaryTargets) -> Verdict {
         let Follower { service, specs } = follower;
         let count = self.object.canary;
-        let is_wanted = specs.contains(&service.spec_index);
-        let (first, slots) = firsts.entry((service.id, count)).or_insert_with(|| {
+        let is_following = specs.contains(&service.spec_index);
+        let (nodes, slots) = canary_targets.entry((service.id, count)).or_insert_with(|| {
             (self.state.first_nodes(service.id, count), self.state.first_slots(service.id, count))
         });
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
-            let is_first =
-                if task.slot > 0 { slots.contains(&task.slot) } else { first.contains(&task.node) };
+            let is_canary =
+                if task.slot > 0 { slots.contains(&task.slot) } else { nodes.contains(&task.node) };
             // Skip a task that is shutting down, because its replacement will be judged instead.
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
-            is_first && !is_leaving && specs.contains(&task.spec_index)
+            is_canary && !is_leaving && specs.contains(&task.spec_index)
         });
         let mut worst = Verdict::Healthy;
-        let mut trying = BTreeSet::new();
+        let mut healthy = BTreeSet::new();
         for task in tasks {
             let verdict = self.judge_task(service, task);
             if verdict == Some(Verdict::Healthy) {
-                trying.insert((task.slot, task.node));
+                healthy.insert((task.slot, task.node));
             }
             worst = worst.max(verdict.unwrap_or(Verdict::Healthy));
         }
         let spec = &service.spec;
         let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
-        let wanted = if spec.is_global() { first.len() } else { slots.count() };
-        let is_missing = is_wanted && trying.len() < wanted;
+        let expected = if spec.is_global() { nodes.len() } else { slots.count() };
+        let is_missing = is_following && healthy.len() < expected;
         if is_missing { worst.max(Verdict::Wait) } else { worst }
     }
 
     /// Judges one task. Returns `None` if the task gives no evidence about the version.
     fn judge_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
         let state = task.status.state;
-        let at = task.status.at;
-        let goes_on = service.spec.restart.condition == RestartCondition::Always;
+        let reported_at = task.status.at;
+        let is_long_running = service.spec.restart.condition == RestartCondition::Always;
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
-            || state == TaskState::Complete && goes_on;
+            || state == TaskState::Complete && is_long_running;
         let held = HeldVersion::new(self.object.id, self.version.number);
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
-            (at >= self.object.canary_started_at(self.version))
+            (reported_at >= self.object.canary_started_at(self.version))
                 .then(|| self.task_failed(service, task, error))
         } else if state.has_ended() {
             (state == TaskState::Complete).then_some(Verdict::Healthy)
@@ -211,20 +211,20 @@ impl Trial<'_> {
     fn judge_consumers(&self, service: &Service, task: &Task, held: HeldVersion) -> Verdict {
         let name = service.spec.name.as_str();
         let report = self.state.volume_report(task.node);
-        let Some(one) = report.and_then(|report| report.volume(name)) else {
+        let Some(volume) = report.and_then(|report| report.volume(name)) else {
             return Verdict::Healthy;
         };
         let is_behind = |consumer: &Consumer| {
             consumer.on_rotation == OnRotation::Restart
-                && consumer.held.iter().any(|its| its.object == held.object && !its.is_standby)
+                && consumer.held.iter().any(|version| version.object == held.object && !version.is_standby)
                 && !consumer.held.contains(&held)
         };
-        match &one.restart {
-            Restart::Failed(reason) if one.shown.contains(&held) => {
+        match &volume.restart {
+            Restart::Failed(reason) if volume.shown.contains(&held) => {
                 let reason = format!("on {}, {reason}", self.state.node_name(task.node));
                 Verdict::Failed(Failure { service: name.to_owned(), reason })
             }
-            Restart::Idle if !one.predates(held) && !one.consumers.iter().any(is_behind) => {
+            Restart::Idle if !volume.predates(held) && !volume.consumers.iter().any(is_behind) => {
                 Verdict::Healthy
             }
             Restart::Idle | Restart::Wanted | Restart::Granted | Restart::Failed(_) => {

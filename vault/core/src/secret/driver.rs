@@ -25,11 +25,11 @@ pub struct DriverNameError;
 
 impl DriverName {
     pub fn parse(text: &str) -> Result<Self, DriverNameError> {
-        let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-        let fits = text.len() <= DRIVER_NAME_BYTES_MAX
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+        let is_valid = text.len() <= DRIVER_NAME_BYTES_MAX
             && text.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric())
-            && text.bytes().all(is_word);
-        if fits { Ok(Self(text.into())) } else { Err(DriverNameError) }
+            && text.bytes().all(is_allowed);
+        if is_valid { Ok(Self(text.into())) } else { Err(DriverNameError) }
     }
 
     pub fn as_str(&self) -> &str {
@@ -38,8 +38,8 @@ impl DriverName {
 }
 
 impl fmt::Display for DriverName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 

@@ -75,7 +75,7 @@ impl ExpiryChange {
 
 /// Describes the change for the audit log.
 impl fmt::Display for ExpiryChange {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let date = self.date.map(|date| match date.nanos() {
             0 => "no expiry date".to_owned(),
             _ => format!("expires {}", date.to_second()),
@@ -88,7 +88,7 @@ impl fmt::Display for ExpiryChange {
             0 => "default expiry warning".to_owned(),
             _ => format!("warn {} before expiry", format_duration(secs.into())),
         });
-        out.write_str(&[date, age, warning].into_iter().flatten().collect::<Vec<_>>().join(", "))
+        f.write_str(&[date, age, warning].into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
 }
 
@@ -111,13 +111,13 @@ impl ExpiryTime {
     pub fn parse(text: &str) -> Option<Self> {
         match parse_duration_secs(text) {
             Some(secs) => secs.try_into().ok().map(Self::In),
-            None => Timestamp::parse(text).filter(|at| at.nanos() > 0).map(Self::At),
+            None => Timestamp::parse(text).filter(|time| time.nanos() > 0).map(Self::At),
         }
     }
 
     pub fn resolve(self, now: Timestamp) -> Timestamp {
         match self {
-            Self::At(at) => at,
+            Self::At(time) => time,
             Self::In(secs) => now.plus(nanos(secs)),
         }
     }
@@ -148,8 +148,8 @@ impl ExpiryFilter {
         match self {
             Self::Any => deadline.is_some(),
             Self::Never => deadline.is_none(),
-            Self::Soon => deadline.is_some_and(|one| one.warn_at <= now),
-            Self::By(time) => deadline.is_some_and(|one| one.expires_at <= time.resolve(now)),
+            Self::Soon => deadline.is_some_and(|deadline| deadline.warn_at <= now),
+            Self::By(time) => deadline.is_some_and(|deadline| deadline.expires_at <= time.resolve(now)),
         }
     }
 }

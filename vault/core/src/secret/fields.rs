@@ -66,8 +66,8 @@ type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 impl FieldName {
     pub fn parse(text: &str) -> Result<Self, FieldsError> {
-        let fits = (1..=FIELD_NAME_BYTES_MAX).contains(&text.len());
-        let is_valid = fits && !text.contains(char::is_control);
+        let has_valid_length = (1..=FIELD_NAME_BYTES_MAX).contains(&text.len());
+        let is_valid = has_valid_length && !text.contains(char::is_control);
         if is_valid { Ok(Self(text.into())) } else { Err(FieldsError::Name) }
     }
 
@@ -77,8 +77,8 @@ impl FieldName {
 }
 
 impl fmt::Display for FieldName {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 
@@ -159,18 +159,18 @@ pub fn unwrap_raw(object: &Plaintext) -> Option<Plaintext> {
 }
 
 fn merge_level(object: &[u8], patch: &[u8]) -> Result<Plaintext, FieldsError> {
-    let mut kept = if object.starts_with(b"{") { members(object)? } else { Members::new() };
+    let mut unchanged = if object.starts_with(b"{") { members(object)? } else { Members::new() };
     let mut changed = Vec::new();
     for (name, value) in members(patch)? {
-        let before = kept.remove(&name).map_or("", RawValue::get).as_bytes();
+        let before = unchanged.remove(&name).map_or("", RawValue::get).as_bytes();
         match value.get().as_bytes() {
             b"null" => {}
             inner @ [b'{', ..] => changed.push((name, merge_level(before, inner)?)),
             other => changed.push((name, Plaintext::new(other.to_vec()))),
         }
     }
-    let kept = kept.iter().map(|(name, value)| (name.as_str(), value.get().as_bytes()));
-    Ok(object_of(kept.chain(changed.iter().map(|(name, value)| (name.as_str(), value.expose())))))
+    let unchanged = unchanged.iter().map(|(name, value)| (name.as_str(), value.get().as_bytes()));
+    Ok(object_of(unchanged.chain(changed.iter().map(|(name, value)| (name.as_str(), value.expose())))))
 }
 
 /// Removes the whitespace between tokens, and enforces the limits before any parser runs.

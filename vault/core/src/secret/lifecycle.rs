@@ -80,7 +80,7 @@ pub struct VersionStatus {
 impl VersionStatus {
     /// Returns whether the version is neither deleted nor destroyed.
     pub fn is_readable(&self, now: Timestamp) -> bool {
-        !self.is_destroyed && self.deleted_at.is_none_or(|at| now < at)
+        !self.is_destroyed && self.deleted_at.is_none_or(|deleted_at| now < deleted_at)
     }
 }
 
@@ -103,11 +103,11 @@ impl Versioned {
         }
         let first = self.next.saturating_sub(limit.versions());
         let current = self.current();
-        let kept: Vec<_> = self.versions.iter().map(|version| version.number).collect();
+        let retained: Vec<_> = self.versions.iter().map(|version| version.number).collect();
         self.change_lifecycle(|Lifecycle { deleted, destroyed, expiry, .. }| {
-            expiry.dates.retain(|number, _| kept.contains(number));
+            expiry.dates.retain(|number, _| retained.contains(number));
             destroyed.retain(|number, _| *number >= first || *number == current);
-            deleted.retain(|number, _| kept.contains(number) || destroyed.contains_key(number));
+            deleted.retain(|number, _| retained.contains(number) || destroyed.contains_key(number));
         });
     }
 }

@@ -30,15 +30,15 @@ impl Moves {
     }
 
     /// Records a move, replacing any earlier move with the same label and version.
-    pub(crate) fn insert(&mut self, one: Move) {
-        let is_other = |known: &Move| known.label != one.label || known.number != one.number;
-        *self = self.iter().filter(|known| is_other(known)).chain([&one]).cloned().collect();
+    pub(crate) fn insert(&mut self, new: Move) {
+        let is_other = |existing: &Move| existing.label != new.label || existing.number != new.number;
+        *self = self.iter().filter(|existing| is_other(existing)).chain([&new]).cloned().collect();
     }
 
     /// Keeps only the moves that match `is_kept`.
     pub(crate) fn retain(&mut self, is_kept: impl Fn(&Move) -> bool) {
         if !self.iter().all(&is_kept) {
-            *self = self.iter().filter(|one| is_kept(one)).cloned().collect();
+            *self = self.iter().filter(|label_move| is_kept(label_move)).cloned().collect();
         }
     }
 }
@@ -68,10 +68,10 @@ mod tests {
         {
             moves.insert(one(label, number, index));
         }
-        let kept = [one(current, 2, 6), one(previous, 1, 6), one(current, 1, 7)];
-        assert!(moves.iter().eq(&kept), "{moves:?}");
-        moves.retain(|one| one.number == 1);
-        assert!(moves.iter().eq(&kept[1..]), "{moves:?}");
+        let expected = [one(current, 2, 6), one(previous, 1, 6), one(current, 1, 7)];
+        assert!(moves.iter().eq(&expected), "{moves:?}");
+        moves.retain(|label_move| label_move.number == 1);
+        assert!(moves.iter().eq(&expected[1..]), "{moves:?}");
         moves.retain(|_| false);
         assert_eq!(moves, Moves::default(), "an empty list is stored as None");
     }

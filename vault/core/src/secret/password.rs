@@ -9,11 +9,11 @@ const CHARACTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
 /// leave copies in memory.
 pub fn generate(length: usize, mut fill_random: impl FnMut(&mut [u8; 64])) -> Zeroizing<Vec<u8>> {
     let mut password = Zeroizing::new(Vec::<u8>::with_capacity(length));
-    let mut drawn = Zeroizing::new([0_u8; 64]);
+    let mut random_bytes = Zeroizing::new([0_u8; 64]);
     while password.len() < length {
-        fill_random(&mut drawn);
+        fill_random(&mut random_bytes);
         let missing = length.saturating_sub(password.len());
-        password.extend(drawn.iter().filter_map(|byte| character(*byte)).take(missing));
+        password.extend(random_bytes.iter().filter_map(|byte| character(*byte)).take(missing));
     }
     password
 }
@@ -29,17 +29,17 @@ mod tests {
 
     #[test]
     fn characters_are_uniformly_distributed() {
-        let mut drawn: Vec<u8> = (0..=u8::MAX).filter_map(character).collect();
+        let mut actual: Vec<u8> = (0..=u8::MAX).filter_map(character).collect();
         let mut expected = CHARACTERS.repeat(4);
-        drawn.sort_unstable();
+        actual.sort_unstable();
         expected.sort_unstable();
-        assert_eq!(drawn, expected);
+        assert_eq!(actual, expected);
     }
 
     #[test]
     fn passwords_are_unique_and_have_requested_length() {
         let mut bytes = (0..=250).cycle();
-        let mut generate = |length| generate(length, |to| to.fill_with(|| bytes.next().unwrap()));
+        let mut generate = |length| generate(length, |buffer| buffer.fill_with(|| bytes.next().unwrap()));
         for length in [8, 32, 1_024] {
             let password = generate(length);
             assert_eq!(password.len(), length);

@@ -167,15 +167,15 @@ impl Schedule {
             (PASSWORD_CHARACTERS.contains(&self.length), ScheduleError::Length),
             (self.users.is_none() || self.job.is_some(), ScheduleError::UsersWithoutJob),
         ];
-        rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(self), |(_, error)| Err(error))
+        rules.into_iter().find(|(is_valid, _)| !is_valid).map_or(Ok(self), |(_, error)| Err(error))
     }
 }
 
 impl fmt::Display for Schedule {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "every {}", format_duration(self.every_secs))?;
-        self.job.iter().try_for_each(|job| write!(out, ", job {job}"))?;
-        self.users.iter().try_for_each(|users| write!(out, ", users {users}"))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "every {}", format_duration(self.every_secs))?;
+        self.job.iter().try_for_each(|job| write!(f, ", job {job}"))?;
+        self.users.iter().try_for_each(|users| write!(f, ", users {users}"))
     }
 }
 
@@ -200,8 +200,8 @@ impl Users {
 }
 
 impl fmt::Display for Users {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0.join(","))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.join(","))
     }
 }
 

@@ -57,14 +57,14 @@ impl VersionLabel {
 
     /// Parses a label, including the reserved ones.
     pub fn parse(text: &str) -> Result<Self, VersionLabelError> {
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-        if text.len() > NAME_BYTES_MAX || is_number || !text.bytes().all(fits) {
+        if text.len() > NAME_BYTES_MAX || is_number || !text.bytes().all(is_allowed) {
             return Err(VersionLabelError::Form);
         }
         let reserved = [Self::current(), Self::previous(), Self::pending(), Self::standby()];
-        let known = reserved.into_iter().find(|label| label.as_str() == text);
-        Ok(known.unwrap_or_else(|| Self(Text::Custom(text.into()))))
+        let built_in = reserved.into_iter().find(|label| label.as_str() == text);
+        Ok(built_in.unwrap_or_else(|| Self(Text::Custom(text.into()))))
     }
 
     /// Parses a user-defined label, rejecting the reserved ones.
@@ -102,8 +102,8 @@ impl PartialOrd for VersionLabel {
 }
 
 impl fmt::Display for VersionLabel {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.as_str())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
     }
 }
 
@@ -122,7 +122,7 @@ pub struct Tags {
 impl Tags {
     /// Returns the version number that a label points to.
     pub fn get(&self, label: &VersionLabel) -> Option<u32> {
-        self.iter().find(|(known, _)| *known == label).map(|(_, number)| number)
+        self.iter().find(|(existing, _)| *existing == label).map(|(_, number)| number)
     }
 
     /// Points a label at a version, replacing its old target. Version numbers start at 1.
@@ -131,7 +131,7 @@ impl Tags {
     }
 
     pub fn remove(&mut self, label: &VersionLabel) {
-        *self = self.pairs().filter(|(known, _)| known != label).collect();
+        *self = self.pairs().filter(|(existing, _)| existing != label).collect();
     }
 
     /// Keeps only the labels whose version matches `is_kept`.
@@ -175,7 +175,7 @@ impl FromIterator<(VersionLabel, u32)> for Tags {
                 current = NonZeroU32::new(number);
                 continue;
             }
-            others.retain(|(known, _)| *known != label);
+            others.retain(|(existing, _)| *existing != label);
             others.push((label, number));
         }
         others.sort_unstable();
@@ -192,7 +192,7 @@ mod tests {
     // Covers case 3 in docs/attacks.md.
     #[test]
     fn version_labels_must_be_non_numeric_words() {
-        for (text, is_label, is_own) in [
+        for (text, is_label, is_custom) in [
             ("blue", true, true),
             ("v1.2-rc_3", true, true),
             ("current", true, false),
@@ -205,7 +205,7 @@ mod tests {
             ("a/b", false, false),
         ] {
             assert_eq!(VersionLabel::parse(text).is_ok(), is_label, "{text}");
-            assert_eq!(VersionLabel::parse_custom(text).is_ok(), is_own, "{text}");
+            assert_eq!(VersionLabel::parse_custom(text).is_ok(), is_custom, "{text}");
         }
         assert_eq!(VersionRef::parse("12"), Ok(VersionRef::Number(12)));
         assert_eq!(VersionRef::parse("current"), Ok(VersionRef::Label(VersionLabel::current())));
@@ -217,9 +217,9 @@ mod tests {
         let mut tags = Tags::from_iter([(label("current"), 1), (label("blue"), 1)]);
         tags.insert(label("previous"), 1);
         tags.insert(label("current"), 2);
-        let shown: Vec<_> = tags.iter().map(|(label, at)| (label.to_string(), at)).collect();
+        let actual: Vec<_> = tags.iter().map(|(label, number)| (label.to_string(), number)).collect();
         let expected = [("blue", 1), ("current", 2), ("previous", 1)];
-        assert_eq!(shown, expected.map(|(label, at)| (label.to_owned(), at)));
+        assert_eq!(actual, expected.map(|(label, number)| (label.to_owned(), number)));
         assert_eq!(tags.get(&VersionLabel::current()), Some(2));
         tags.remove(&label("blue"));
         assert_eq!((tags.get(&label("blue")), tags.len()), (None, 2));

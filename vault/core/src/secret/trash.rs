@@ -86,8 +86,8 @@ impl Trash {
 
     /// Returns the deleted secrets with this name, most recently deleted first.
     pub fn named(&self, name: Folded) -> impl Iterator<Item = &DeletedSecret> {
-        let all = self.by_name.range((name.clone(), 0)..=(name, u64::MAX));
-        all.rev().filter_map(|(_, id)| self.get(*id))
+        let entries = self.by_name.range((name.clone(), 0)..=(name, u64::MAX));
+        entries.rev().filter_map(|(_, id)| self.get(*id))
     }
 
     /// Returns the deleted secrets that match a pattern and sort after `after`, in order.
@@ -98,8 +98,8 @@ impl Trash {
     ) -> impl Iterator<Item = &DeletedSecret> {
         let first = (Folded::of(names.prefix()), 0);
         let start = after.filter(|after| *after >= first).map_or(Included(first), Excluded);
-        let all = self.by_name.range((start, Unbounded));
-        all.take_while(move |((name, _), _)| names.covers(name.as_str()))
+        let entries = self.by_name.range((start, Unbounded));
+        entries.take_while(move |((name, _), _)| names.covers(name.as_str()))
             .filter_map(|(_, id)| self.get(*id))
     }
 

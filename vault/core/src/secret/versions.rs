@@ -46,8 +46,8 @@ impl Versions {
     /// Keeps only the versions that match `is_kept`.
     pub fn retain(&mut self, is_kept: impl Fn(&Version) -> bool) {
         if !self.iter().all(&is_kept) {
-            let kept = self.iter().filter(|version| is_kept(version)).cloned();
-            *self = Self::new(kept, self.history().clone());
+            let retained = self.iter().filter(|version| is_kept(version)).cloned();
+            *self = Self::new(retained, self.history().clone());
         }
     }
 
@@ -76,7 +76,7 @@ impl Versions {
 
     fn set_history(&mut self, history: History) {
         match &mut self.0 {
-            Repr::Several(versions, own) if versions.len() != 1 => *own = history,
+            Repr::Several(versions, stored) if versions.len() != 1 => *stored = history,
             Repr::One(_) | Repr::Several(..) => *self = Self::new(self.iter().cloned(), history),
         }
     }
@@ -152,8 +152,8 @@ mod tests {
         versions.retain(|version| version.number == 3);
         assert_eq!(versions, Versions::from(version(3)), "a single version is stored inline");
         for count in 0..4 {
-            let all: Versions = (0..count).map(version).collect();
-            assert_eq!(numbers(&all), (0..count).collect::<Vec<_>>());
+            let collected: Versions = (0..count).map(version).collect();
+            assert_eq!(numbers(&collected), (0..count).collect::<Vec<_>>());
         }
     }
 

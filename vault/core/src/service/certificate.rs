@@ -142,11 +142,11 @@ impl CertificateGrant {
         if count > NAMES_MAX {
             return Err(CertificateGrantError::NamesTooMany { count });
         }
-        if let Some(at) = self.dns.iter().position(|name| !is_dns_template(name)) {
-            return Err(CertificateGrantError::Dns { target, position: at.saturating_add(1) });
+        if let Some(index) = self.dns.iter().position(|name| !is_dns_template(name)) {
+            return Err(CertificateGrantError::Dns { target, position: index.saturating_add(1) });
         }
-        if let (Per::Service, Some(what)) = (self.per, self.task_specific_name()) {
-            return Err(CertificateGrantError::NeedsPerTask { target, what });
+        if let (Per::Service, Some(name)) = (self.per, self.task_specific_name()) {
+            return Err(CertificateGrantError::NeedsPerTask { target, what: name });
         }
         // System calls interpret `u32::MAX` as "leave the owner unchanged".
         if [self.uid, self.gid].contains(&Some(u32::MAX)) {
@@ -192,21 +192,21 @@ impl CertificateAddress {
 }
 
 impl fmt::Display for CertificateAddress {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Node => out.write_str("node"),
-            Self::Fixed(address) => address.fmt(out),
+            Self::Node => f.write_str("node"),
+            Self::Fixed(address) => address.fmt(f),
         }
     }
 }
 
 impl ServiceSpec {
     pub(super) fn validate_certificates(&self) -> Result<(), CertificateGrantError> {
-        let all = &self.task.certificates;
-        if all.len() > CERTIFICATES_MAX {
-            return Err(CertificateGrantError::TooMany { count: all.len() });
+        let grants = &self.task.certificates;
+        if grants.len() > CERTIFICATES_MAX {
+            return Err(CertificateGrantError::TooMany { count: grants.len() });
         }
-        for grant in all {
+        for grant in grants {
             let CertificateGrant { target, signal, exec, .. } = grant.checked()?;
             if self.is_volume() && (signal.is_some() || exec.is_some()) {
                 return Err(CertificateGrantError::VolumeNotification);
@@ -220,21 +220,21 @@ impl ServiceSpec {
 
     /// Describes anything else that is at or below a certificate's directory.
     fn other_user_of(&self, target: &str) -> Option<String> {
-        if self.task.certificates.iter().filter(|one| one.target == target).count() > 1 {
+        if self.task.certificates.iter().filter(|grant| grant.target == target).count() > 1 {
             return Some("another certificate".to_owned());
         }
         // A volume has its secrets and configs in one directory.
-        let mut files = self.task.files().filter(|one| one.class.is_secret() || self.is_volume());
+        let mut files = self.task.files().filter(|grant| grant.class.is_secret() || self.is_volume());
         let is_inside = |path: &str| path.split('/').next() == Some(target);
-        let found = files.find(|one| one.name_in_directory().is_some_and(is_inside))?;
-        Some(format!("{} {}", found.class, found.name))
+        let conflicting = files.find(|grant| grant.name_in_directory().is_some_and(is_inside))?;
+        Some(format!("{} {}", conflicting.class, conflicting.name))
     }
 }
 
 /// Returns whether the text is a DNS name once its placeholders are filled in.
 fn is_dns_template(text: &str) -> bool {
     let placeholders = TASK_PLACEHOLDERS.into_iter().chain([SERVICE_PLACEHOLDER]);
-    let sample = || placeholders.fold(text.to_owned(), |name, one| name.replace(one, "z"));
+    let sample = || placeholders.fold(text.to_owned(), |name, placeholder| name.replace(placeholder, "z"));
     text.len() <= DNS_BYTES_MAX && DnsName::parse(&sample()).is_ok()
 }
 
@@ -271,49 +271,49 @@ mod tests {
     fn invalid_certificate_grants_are_rejected() {
         let rows: &[(Change, &str)] = &[
             (|_| (), ""),
-            (|one| one.target = "a/b".into(), "invalid certificate target"),
-            (|one| one.target = "..data".into(), "invalid certificate target"),
-            (|one| one.profile = "Shop".into(), "invalid certificate profile"),
-            (|one| one.dns = vec!["*.{{.Service.Name}}.example".into(); NAMES_MAX], ""),
-            (|one| one.dns = vec!["a".into(); NAMES_MAX + 1], "too many names"),
-            (|one| one.dns = vec!["a".into(), "{{.Task.ID}}".into()], "DNS name 2 of"),
-            (|one| one.dns = vec![SERVICE_PLACEHOLDER.repeat(20)], "DNS name 1 of"),
-            (|one| one.dns = vec!["10.0.0.1".into()], "use ip="),
-            (|one| one.dns = vec!["{{.Task.Slot}}.a".into()], "add per=task"),
-            (|one| (one.dns, one.per) = (vec!["{{.Node.Hostname}}".into()], Per::Task), ""),
-            (|one| one.addresses = vec![CertificateAddress::Node], "uses ip=node"),
-            (|one| one.gid = Some(u32::MAX), "uid and gid"),
-            (|one| one.key_mode = 440, "invalid key mode 0670"),
-            (|one| one.exec = Some(" ".into()), "1 to 4096 bytes"),
-            (|one| one.exec = Some("a\0".into()), "NUL"),
-            (|one| one.exec = Some("a".repeat(EXEC_BYTES_MAX + 1)), "1 to 4096 bytes"),
+            (|grant| grant.target = "a/b".into(), "invalid certificate target"),
+            (|grant| grant.target = "..data".into(), "invalid certificate target"),
+            (|grant| grant.profile = "Shop".into(), "invalid certificate profile"),
+            (|grant| grant.dns = vec!["*.{{.Service.Name}}.example".into(); NAMES_MAX], ""),
+            (|grant| grant.dns = vec!["a".into(); NAMES_MAX + 1], "too many names"),
+            (|grant| grant.dns = vec!["a".into(), "{{.Task.ID}}".into()], "DNS name 2 of"),
+            (|grant| grant.dns = vec![SERVICE_PLACEHOLDER.repeat(20)], "DNS name 1 of"),
+            (|grant| grant.dns = vec!["10.0.0.1".into()], "use ip="),
+            (|grant| grant.dns = vec!["{{.Task.Slot}}.a".into()], "add per=task"),
+            (|grant| (grant.dns, grant.per) = (vec!["{{.Node.Hostname}}".into()], Per::Task), ""),
+            (|grant| grant.addresses = vec![CertificateAddress::Node], "uses ip=node"),
+            (|grant| grant.gid = Some(u32::MAX), "uid and gid"),
+            (|grant| grant.key_mode = 440, "invalid key mode 0670"),
+            (|grant| grant.exec = Some(" ".into()), "1 to 4096 bytes"),
+            (|grant| grant.exec = Some("a\0".into()), "NUL"),
+            (|grant| grant.exec = Some("a".repeat(EXEC_BYTES_MAX + 1)), "1 to 4096 bytes"),
         ];
         for (change, expected) in rows {
             assert_error(&certified(spec("web"), change), expected);
         }
-        let add = |spec, number: usize| certified(spec, |one| one.target = number.to_string());
+        let add = |spec, number: usize| certified(spec, |grant| grant.target = number.to_string());
         assert_error(&(0..CERTIFICATES_MAX).fold(spec("web"), add), "");
         assert_error(&(0..=CERTIFICATES_MAX).fold(spec("web"), add), "too many certificates");
     }
 
     #[test]
     fn certificate_directory_cannot_be_shared() {
-        let beside = |class, target| {
+        let with_file = |class, target| {
             let file = Grant { class, ..grant(ObjectId::from_entropy([1; 17]), "db", target) };
             certified(granting("web", vec![file]), |_| ())
         };
-        assert_error(&beside(Class::Secret, "tls"), "and secret db both use /run/secrets/tls");
-        assert_error(&beside(Class::Secret, "/run/secrets/tls/dh.pem"), "and secret db");
-        assert_error(&beside(Class::Secret, "tls2"), "");
-        assert_error(&beside(Class::Config, "tls"), "");
-        assert_error(&volume(beside(Class::Config, "tls")), "and config db");
-        assert_error(&certified(beside(Class::Secret, "db"), |_| ()), "another certificate");
+        assert_error(&with_file(Class::Secret, "tls"), "and secret db both use /run/secrets/tls");
+        assert_error(&with_file(Class::Secret, "/run/secrets/tls/dh.pem"), "and secret db");
+        assert_error(&with_file(Class::Secret, "tls2"), "");
+        assert_error(&with_file(Class::Config, "tls"), "");
+        assert_error(&volume(with_file(Class::Config, "tls")), "and config db");
+        assert_error(&certified(with_file(Class::Secret, "db"), |_| ()), "another certificate");
     }
 
     #[test]
     fn volume_certificates_cannot_signal_or_run_commands() {
         let changes: [Change; 2] =
-            [|one| one.signal = Some(Signal::TERM), |one| one.exec = Some("id".into())];
+            [|grant| grant.signal = Some(Signal::TERM), |grant| grant.exec = Some("id".into())];
         for change in changes {
             let service = certified(spec("web"), change);
             assert_error(&service, "");
@@ -323,8 +323,8 @@ mod tests {
 
     #[test]
     fn certificates_count_as_secrets_and_toward_memory() {
-        let large = certified(spec("web"), |one| {
-            (one.dns, one.exec) = (vec!["a".repeat(60); 100], Some("b".repeat(6_000)));
+        let large = certified(spec("web"), |grant| {
+            (grant.dns, grant.exec) = (vec!["a".repeat(60); 100], Some("b".repeat(6_000)));
         });
         assert!(large.memory_bytes() > spec("web").memory_bytes() + 12_000);
         assert!(large.task.reads_secrets());

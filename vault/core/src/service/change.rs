@@ -22,26 +22,26 @@ pub enum ChangeError {
 
 /// Rejects turning a job into a long-running service. A client that does not know about jobs would
 /// otherwise do this by accident with every update.
-pub fn refuse_endless_job(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
-    if known.spec.is_job() && !wanted.is_job() { Err(ChangeError::EndlessJob) } else { Ok(()) }
+pub fn refuse_endless_job(existing: &Service, requested: &ServiceSpec) -> Result<(), ChangeError> {
+    if existing.spec.is_job() && !requested.is_job() { Err(ChangeError::EndlessJob) } else { Ok(()) }
 }
 
 /// Describes the part of a change that requires root, if any. Only root may give tasks
 /// root-equivalent access, such as host files or a host user, whose groups could include `disk` or
-/// `shadow`. `known` is the existing service and `wanted` is the requested spec.
-pub fn needs_root(known: Option<&Service>, wanted: Option<&ServiceSpec>) -> Option<String> {
+/// `shadow`. `existing` is the existing service and `requested` is the requested spec.
+pub fn needs_root(existing: Option<&Service>, requested: Option<&ServiceSpec>) -> Option<String> {
     // Check the previous spec too, because a manual or automatic rollback restores it.
     let rights = |service: &Service| {
         let previous = || service.previous.as_deref().and_then(rights_of);
         rights_of(&service.spec).or_else(previous)
     };
-    if let Some((service, rights)) = known.and_then(|known| Some((known, rights(known)?))) {
+    if let Some((service, rights)) = existing.and_then(|existing| Some((existing, rights(existing)?))) {
         let name = &service.spec.name;
         return Some(format!(
             "change service {name}: its tasks {rights}, or did before its last change. Retry as root, or create a new service without that option"
         ));
     }
-    let rights = wanted.and_then(rights_of)?;
+    let rights = requested.and_then(rights_of)?;
     Some(format!(
         "let tasks {rights}: this can give them root access to the node. Retry as root, or omit the option"
     ))
@@ -54,9 +54,9 @@ fn rights_of(spec: &ServiceSpec) -> Option<&'static str> {
 }
 
 /// Rejects unpinning a service while its grants still refer to the pinned version numbers.
-pub fn refuse_stale_pins(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
-    let before = &known.spec.task;
-    let after = &wanted.task;
+pub fn refuse_stale_pins(existing: &Service, requested: &ServiceSpec) -> Result<(), ChangeError> {
+    let before = &existing.spec.task;
+    let after = &requested.task;
     if before.follow != Follow::Pinned || after.follow == Follow::Pinned {
         return Ok(());
     }
@@ -104,50 +104,50 @@ mod tests {
     fn root_equivalent_options_require_root() {
         let plain = spec("web");
         let disk = with(spec("web"), |task| task.user = Some(RunAs { uid: 1000, gid: 6 }));
-        let user = Some("let tasks run as a host user: ");
-        let of_host = Some("change service web: its tasks run as a host user, or did before");
+        let user_error = Some("let tasks run as a host user: ");
+        let change_error = Some("change service web: its tasks run as a host user, or did before");
         let network = with(image(), |task| {
             task.image.as_mut().unwrap().options.network = Network::Host;
         });
-        for (step, (known, wanted, expected)) in [
+        for (step, (existing, requested, expected)) in [
             (None, Some(&plain), None),
             (None, Some(&image()), None),
             (None, Some(&network), Some("let tasks use the host network: ")),
-            (None, Some(&disk), user),
-            (Some(service(&plain, None)), Some(&disk), user),
+            (None, Some(&disk), user_error),
+            (Some(service(&plain, None)), Some(&disk), user_error),
             (Some(service(&plain, Some(&plain))), None, None),
-            (Some(service(&disk, None)), Some(&plain), of_host),
-            (Some(service(&disk, None)), Some(&disk), of_host),
-            (Some(service(&plain, Some(&disk))), None, of_host),
+            (Some(service(&disk, None)), Some(&plain), change_error),
+            (Some(service(&disk, None)), Some(&disk), change_error),
+            (Some(service(&plain, Some(&disk))), None, change_error),
         ]
         .into_iter()
         .enumerate()
         {
-            let what = needs_root(known.as_ref(), wanted);
-            let is_expected = match (&what, expected) {
-                (Some(what), Some(start)) => what.starts_with(start),
-                (what, expected) => what.is_none() && expected.is_none(),
+            let reason = needs_root(existing.as_ref(), requested);
+            let is_expected = match (&reason, expected) {
+                (Some(reason), Some(start)) => reason.starts_with(start),
+                (reason, expected) => reason.is_none() && expected.is_none(),
             };
-            assert!(is_expected, "step {step}: {what:?}");
+            assert!(is_expected, "step {step}: {reason:?}");
         }
     }
 
     #[test]
     fn unpinning_requires_granting_the_secret_again() {
-        let follows = grant(ObjectId::from_entropy([5; 17]), "a", "x");
-        let pinned = Grant { version: VersionRef::Number(3), ..follows.clone() };
-        let of = |grant: &Grant, follow| {
+        let following = grant(ObjectId::from_entropy([5; 17]), "a", "x");
+        let pinned = Grant { version: VersionRef::Number(3), ..following.clone() };
+        let spec_with = |grant: &Grant, follow| {
             with(granting("web", vec![grant.clone()]), |task| task.follow = follow)
         };
-        let known = service(&of(&pinned, Follow::Pinned), None);
+        let existing = service(&spec_with(&pinned, Follow::Pinned), None);
         let live = Follow::default();
-        let refused = refuse_stale_pins(&known, &of(&pinned, live)).unwrap_err().to_string();
-        let text = "secret a would stay pinned to version 3: grant it again with --secret-rm a --secret-add a";
-        assert_eq!(refused, text);
-        for wanted in [of(&follows, live), of(&pinned, Follow::Pinned)] {
-            assert_eq!(refuse_stale_pins(&known, &wanted), Ok(()));
+        let message = refuse_stale_pins(&existing, &spec_with(&pinned, live)).unwrap_err().to_string();
+        let expected = "secret a would stay pinned to version 3: grant it again with --secret-rm a --secret-add a";
+        assert_eq!(message, expected);
+        for requested in [spec_with(&following, live), spec_with(&pinned, Follow::Pinned)] {
+            assert_eq!(refuse_stale_pins(&existing, &requested), Ok(()));
         }
-        let known = service(&of(&pinned, live), None);
-        assert_eq!(refuse_stale_pins(&known, &of(&pinned, Follow::Restart)), Ok(()));
+        let existing = service(&spec_with(&pinned, live), None);
+        assert_eq!(refuse_stale_pins(&existing, &spec_with(&pinned, Follow::Restart)), Ok(()));
     }
 }

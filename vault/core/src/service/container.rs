@@ -198,8 +198,8 @@ pub enum ContainerError {
 /// Formats nano-CPUs as a decimal number, such as `0.5` for half a CPU.
 fn cpus(nanos: u64) -> String {
     let digits = format!("{nanos:010}");
-    let (whole, part) = digits.split_at(digits.len().saturating_sub(9));
-    format!("{whole}.{part}").trim_end_matches('0').trim_end_matches('.').to_owned()
+    let (whole, fraction) = digits.split_at(digits.len().saturating_sub(9));
+    format!("{whole}.{fraction}").trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 /// The directories that hold a task's secrets and configs.
@@ -207,7 +207,7 @@ const RESERVED_DIRS: [&str; 2] = ["/run/secrets", "/run/configs"];
 
 /// Returns whether a path is, or is inside, the secrets or configs directory.
 pub(super) fn is_reserved(path: &str) -> bool {
-    RESERVED_DIRS.iter().any(|own| is_in(&resolve_var_run(path), own))
+    RESERVED_DIRS.iter().any(|dir| is_in(&resolve_var_run(path), dir))
 }
 
 /// Resolves the `/var/run` symlink that most images have.
@@ -256,7 +256,7 @@ impl ContainerOptions {
     /// Returns the display name and length of each list of options.
     fn counts(&self) -> [(&'static str, usize); 15] {
         let Self { mounts, ports, privileges, dns, sysctls, ulimits, .. } = self;
-        let said = |mount: &Mount| match &mount.source {
+        let count_options = |mount: &Mount| match &mount.source {
             Source::Volume(volume) => {
                 volume.options.len().saturating_add(volume.labels.as_map().len())
             }
@@ -265,7 +265,7 @@ impl ContainerOptions {
         [
             ("labels", self.labels.as_map().len()),
             ("mounts", mounts.len()),
-            ("volume options and labels", mounts.iter().map(said).fold(0, usize::saturating_add)),
+            ("volume options and labels", mounts.iter().map(count_options).fold(0, usize::saturating_add)),
             ("ports", ports.len()),
             ("networks and aliases", self.network_names().count()),
             ("log options", self.log.options.len()),
@@ -282,7 +282,7 @@ impl ContainerOptions {
     }
 
     fn network_names(&self) -> impl Iterator<Item = &String> {
-        self.networks.iter().flat_map(|one| one.aliases.iter().chain([&one.network]))
+        self.networks.iter().flat_map(|attachment| attachment.aliases.iter().chain([&attachment.network]))
     }
 
     /// Returns every string in the options. They count toward the task's size limit.
@@ -326,7 +326,7 @@ impl ContainerOptions {
             Some("have extra capabilities")
         } else if self.oom_score_adj < 0 {
             Some("lower their OOM score")
-        } else if self.ulimits.iter().any(|one| HOST_ULIMITS.contains(&one.name.as_str())) {
+        } else if self.ulimits.iter().any(|ulimit| HOST_ULIMITS.contains(&ulimit.name.as_str())) {
             Some("set the ulimits rtprio, nice or memlock")
         } else {
             self.log.root_only_option()
@@ -335,8 +335,8 @@ impl ContainerOptions {
 
     /// Checks that the options are valid and do not interfere with the task's secrets and configs.
     pub fn validate(&self) -> Result<(), ContainerError> {
-        let most = self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
-        if let Some((what, count)) = most {
+        let over_limit = self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
+        if let Some((what, count)) = over_limit {
             return Err(ContainerError::TooMany { what, count });
         }
         self.validate_mounts()?;
@@ -353,9 +353,9 @@ impl ContainerOptions {
                 return Err(ContainerError::Memory(bytes));
             }
         }
-        let is_more = |reserved: u64, limit: u64| limit > 0 && reserved > limit;
-        if is_more(reserved.nano_cpus, limits.nano_cpus)
-            || is_more(reserved.memory_bytes, limits.memory_bytes)
+        let exceeds = |reserved: u64, limit: u64| limit > 0 && reserved > limit;
+        if exceeds(reserved.nano_cpus, limits.nano_cpus)
+            || exceeds(reserved.memory_bytes, limits.memory_bytes)
         {
             return Err(ContainerError::Reserved);
         }
@@ -406,13 +406,13 @@ impl ContainerOptions {
             if !target.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
                 return Err(ContainerError::Target(mount.target.clone()));
             }
-            let place = resolve_var_run(target);
-            let is_over = RESERVED_DIRS.iter().any(|own| is_in(own, &place));
+            let resolved = resolve_var_run(target);
+            let hides_reserved = RESERVED_DIRS.iter().any(|dir| is_in(dir, &resolved));
             // Allow a tmpfs at exactly `/run`. Engines mount shorter paths first, so the secrets
             // and configs are mounted on top of it. `/var/run` could be mounted later and hide
             // them.
-            let is_beneath = target == "/run" && matches!(mount.source, Source::Tmpfs { .. });
-            if !is_beneath && (is_over || is_reserved(target)) {
+            let is_run_tmpfs = target == "/run" && matches!(mount.source, Source::Tmpfs { .. });
+            if !is_run_tmpfs && (hides_reserved || is_reserved(target)) {
                 return Err(ContainerError::Taken(mount.target.clone()));
             }
             if !targets.insert(target) {
@@ -433,8 +433,8 @@ impl ContainerOptions {
             return Err(NetworkError::ExclusiveMode);
         }
         let mut names = BTreeSet::new();
-        match self.networks.iter().find(|one| !names.insert(&one.network)) {
-            Some(twice) => Err(NetworkError::Twice(twice.network.clone())),
+        match self.networks.iter().find(|attachment| !names.insert(&attachment.network)) {
+            Some(duplicate) => Err(NetworkError::Twice(duplicate.network.clone())),
             None => Ok(()),
         }
     }
@@ -486,7 +486,7 @@ mod tests {
             limits: Limits { nano_cpus, memory_bytes, pids: 0 },
             ..ContainerOptions::default()
         };
-        let greedy = ContainerOptions {
+        let over_reserved = ContainerOptions {
             reserved: Reserved { nano_cpus: 2_000_000, memory_bytes: 0 },
             ..limits(1_000_000, 0)
         };
@@ -529,7 +529,7 @@ mod tests {
             (limits(1_000_000, 4 << 20), Ok(())),
             (limits(1, 0), Err(ContainerError::Cpus(1))),
             (limits(0, 1), Err(ContainerError::Memory(1))),
-            (greedy, Err(ContainerError::Reserved)),
+            (over_reserved, Err(ContainerError::Reserved)),
             (
                 ports(vec![port(80, 0); CONTAINER_ENTRIES_MAX + 1]),
                 Err(ContainerError::TooMany { what: "ports", count: CONTAINER_ENTRIES_MAX + 1 }),
@@ -571,7 +571,7 @@ mod tests {
         };
         let empty = Volume { skips_copy: true, ..Volume::default() };
         let privileges = Privileges { added: vec!["SYS_ADMIN".into()], ..Privileges::default() };
-        for (options, is_roots) in [
+        for (options, needs_root) in [
             (ContainerOptions::default(), false),
             (volume(empty), false),
             (log("", "max-size"), false),
@@ -589,7 +589,7 @@ mod tests {
             (ContainerOptions { oom_score_adj: 5, ..ContainerOptions::default() }, false),
             (ContainerOptions { oom_score_adj: -5, ..ContainerOptions::default() }, true),
         ] {
-            assert_eq!(options.root_only_option().is_some(), is_roots, "{options:?}");
+            assert_eq!(options.root_only_option().is_some(), needs_root, "{options:?}");
         }
     }
 }

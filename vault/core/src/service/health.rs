@@ -112,7 +112,7 @@ mod tests {
         };
         let yes = true;
         let no = false;
-        for (answers, expected) in [
+        for (results, expected) in [
             (&[(1, yes)][..], Verdict::Healthy),
             (&[(1, no), (2, no), (9, no)], Verdict::Unsure),
             (&[(10, no)], Verdict::Unsure),
@@ -123,8 +123,8 @@ mod tests {
         ] {
             let mut checks = Checks::default();
             let verdicts =
-                answers.iter().map(|(at, good)| checks.take(&health, *good, at * SECOND));
-            assert_eq!(verdicts.last(), Some(expected), "{answers:?}");
+                results.iter().map(|(secs, passed)| checks.take(&health, *passed, secs * SECOND));
+            assert_eq!(verdicts.last(), Some(expected), "{results:?}");
         }
         assert_eq!(Checks::default().pause_ns(&health, SECOND), health.start_interval_ns);
         assert_eq!(Checks::default().pause_ns(&health, 10 * SECOND), health.interval_ns);

@@ -51,7 +51,7 @@ impl Image {
 impl ImageRef {
     /// Parses an image reference using the registry grammar.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
-        let refused = || {
+        let invalid = || {
             let end = text.floor_char_boundary(IMAGE_NAME_BYTES_MAX);
             ImageError::Reference(text.get(..end).unwrap_or_default().to_owned())
         };
@@ -60,18 +60,18 @@ impl ImageRef {
             None => (text, None),
         };
         // A colon before the last '/' introduces a port, not a tag.
-        let last = tagged.rfind('/').map_or(0, |at| at.saturating_add(1));
-        let colon = tagged.get(last..).and_then(|part| part.find(':'));
-        let colon = colon.map(|at| last.saturating_add(at));
-        let (name, tag) = match colon.and_then(|at| tagged.split_at_checked(at)) {
+        let last_start = tagged.rfind('/').map_or(0, |slash| slash.saturating_add(1));
+        let colon = tagged.get(last_start..).and_then(|part| part.find(':'));
+        let colon = colon.map(|offset| last_start.saturating_add(offset));
+        let (name, tag) = match colon.and_then(|index| tagged.split_at_checked(index)) {
             Some((name, tag)) => (name, tag.get(1..)),
             None => (tagged, None),
         };
-        let fits = text.len() <= IMAGE_BYTES_MAX
+        let is_valid = text.len() <= IMAGE_BYTES_MAX
             && is_name(name)
             && tag.is_none_or(is_tag)
             && digest.is_none_or(is_digest);
-        if fits { Ok(Self(text.into())) } else { Err(refused()) }
+        if is_valid { Ok(Self(text.into())) } else { Err(invalid()) }
     }
 
     pub fn as_str(&self) -> &str {
@@ -88,10 +88,10 @@ impl ImageRef {
         if let Some((name, digest)) = self.0.split_once('@') {
             return (name, digest);
         }
-        let last = self.0.rfind('/').unwrap_or(0);
-        match self.0.rfind(':').filter(|at| *at > last) {
-            Some(at) => {
-                let (name, tag) = self.0.split_at(at);
+        let last_slash = self.0.rfind('/').unwrap_or(0);
+        match self.0.rfind(':').filter(|index| *index > last_slash) {
+            Some(index) => {
+                let (name, tag) = self.0.split_at(index);
                 (name, tag.trim_start_matches(':'))
             }
             None => (&self.0, "latest"),
@@ -161,10 +161,10 @@ impl ImageUser {
     pub fn parse(text: &str) -> Result<Self, ImageError> {
         let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"._-$".contains(&byte);
         let is_name = |name: &str| !name.is_empty() && name.bytes().all(is_word);
-        let fits = text.len() <= IMAGE_USER_BYTES_MAX
+        let is_valid = text.len() <= IMAGE_USER_BYTES_MAX
             && text.split(':').count() <= 2
             && text.split(':').all(is_name);
-        if text.is_empty() || fits { Ok(Self(text.into())) } else { Err(ImageError::User) }
+        if text.is_empty() || is_valid { Ok(Self(text.into())) } else { Err(ImageError::User) }
     }
 
     pub fn as_str(&self) -> &str {

@@ -39,7 +39,7 @@ impl LogDriver {
             // its memory.
             "tag" => {
                 let rest =
-                    TAG_FIELDS.iter().fold(value.to_owned(), |rest, one| rest.replace(one, "-"));
+                    TAG_FIELDS.iter().fold(value.to_owned(), |rest, field| rest.replace(field, "-"));
                 (has_own_file || rest != value)
                     && !rest.replace("{{.ImageName}}", "-").contains('{')
             }
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn dangerous_log_options_require_root() {
-        for (name, option, value, is_roots) in [
+        for (name, option, value, needs_root) in [
             ("", "max-size", "10m", false),
             ("json-file", "max-file", "3", false),
             ("json-file", "tag", "web", false),
@@ -71,7 +71,7 @@ mod tests {
         ] {
             let options = [(option.to_owned(), value.to_owned())].into();
             let log = LogDriver { name: name.to_owned(), options };
-            assert_eq!(log.root_only_option().is_some(), is_roots, "{log:?}");
+            assert_eq!(log.root_only_option().is_some(), needs_root, "{log:?}");
         }
     }
 }

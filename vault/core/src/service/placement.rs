@@ -129,24 +129,24 @@ impl Constraint {
             return Err(PlacementError::TooLong);
         }
         let equal = text.split_once("==").map(|(key, value)| (key, true, value));
-        let other = text.split_once("!=").map(|(key, value)| (key, false, value));
-        let parts = [equal, other].into_iter().flatten().min_by_key(|(key, ..)| key.len());
-        let parts = parts.map(|(key, is_wanted, value)| (key.trim(), is_wanted, value.trim()));
+        let not_equal = text.split_once("!=").map(|(key, value)| (key, false, value));
+        let parts = [equal, not_equal].into_iter().flatten().min_by_key(|(key, ..)| key.len());
+        let parts = parts.map(|(key, must_match, value)| (key.trim(), must_match, value.trim()));
         let parts = parts.filter(|(key, _, value)| !key.is_empty() && !value.is_empty());
-        let (key, is_wanted, value) =
+        let (key, must_match, value) =
             parts.ok_or_else(|| PlacementError::Constraint(text.to_owned()))?;
-        Ok(Self { attribute: Attribute::parse(key)?, is_wanted, value: value.into() })
+        Ok(Self { attribute: Attribute::parse(key)?, is_wanted: must_match, value: value.into() })
     }
 
     /// Returns whether a node meets the constraint. Values are case-insensitive, as in Swarm.
     pub fn is_met_by(&self, node: &Node) -> bool {
-        let found = self.attribute.of(node);
-        let is_it = if self.attribute == Attribute::Architecture {
-            machine_name(found) == machine_name(&self.value)
+        let actual = self.attribute.of(node);
+        let is_match = if self.attribute == Attribute::Architecture {
+            machine_name(actual) == machine_name(&self.value)
         } else {
-            found.eq_ignore_ascii_case(&self.value)
+            actual.eq_ignore_ascii_case(&self.value)
         };
-        is_it == self.is_wanted
+        is_match == self.is_wanted
     }
 }
 
@@ -175,17 +175,17 @@ pub struct Preference(Attribute);
 impl Preference {
     /// Parses a preference such as `spread=node.labels.rack`.
     pub fn parse(text: &str) -> Result<Self, PlacementError> {
-        let refused = || PlacementError::Preference(text.to_owned());
+        let invalid = || PlacementError::Preference(text.to_owned());
         if text.len() > PLACEMENT_BYTES_MAX {
             return Err(PlacementError::TooLong);
         }
-        match Attribute::parse(text.strip_prefix("spread=").ok_or_else(refused)?)? {
+        match Attribute::parse(text.strip_prefix("spread=").ok_or_else(invalid)?)? {
             label @ (Attribute::Label(_) | Attribute::EngineLabel(_)) => Ok(Self(label)),
             Attribute::Id
             | Attribute::Hostname
             | Attribute::Role
             | Attribute::Os
-            | Attribute::Architecture => Err(refused()),
+            | Attribute::Architecture => Err(invalid()),
         }
     }
 
@@ -283,7 +283,7 @@ impl Placement {
         });
         let keys = keys.map(|bytes| bytes.saturating_add(size_of::<Constraint>()));
         let platforms = self.platforms.iter();
-        let platforms = platforms.map(|one| one.bytes().saturating_add(size_of::<Platform>()));
+        let platforms = platforms.map(|platform| platform.bytes().saturating_add(size_of::<Platform>()));
         values.chain(keys).chain(platforms).fold(0, usize::saturating_add)
     }
 
@@ -356,9 +356,9 @@ mod tests {
         for text in ["node.labels.rack", "spread=node.id", "binpack=node.labels.rack"] {
             assert!(Preference::parse(text).is_err(), "{text}");
         }
-        let many = vec!["node.role==worker".to_owned(); PLACEMENTS_MAX + 1];
+        let constraints = vec!["node.role==worker".to_owned(); PLACEMENTS_MAX + 1];
         let count = PLACEMENTS_MAX + 1;
-        assert_eq!(Placement::parse(&many, &[]), Err(PlacementError::TooMany { count }));
+        assert_eq!(Placement::parse(&constraints, &[]), Err(PlacementError::TooMany { count }));
     }
 
     #[test]
@@ -379,15 +379,15 @@ mod tests {
 
     #[test]
     fn placement_rules_at_the_size_limit_are_accepted() {
-        let of = |start: &str, bytes: usize| format!("{start}{}", "x".repeat(bytes - start.len()));
+        let padded = |prefix: &str, bytes: usize| format!("{prefix}{}", "x".repeat(bytes - prefix.len()));
         let bytes = PLACEMENT_BYTES_MAX;
-        let constraint = of("node.id==", bytes);
-        let preference = of("spread=node.labels.", bytes);
+        let constraint = padded("node.id==", bytes);
+        let preference = padded("spread=node.labels.", bytes);
         assert_eq!(Constraint::parse(&constraint).unwrap().to_string(), constraint);
         assert_eq!(Preference::parse(&preference).unwrap().to_string(), preference);
-        let longer = Preference::parse(&of("spread=node.labels.", bytes + 1));
-        assert_eq!(longer, Err(PlacementError::TooLong));
-        let many = vec!["node.role==worker".to_owned(); PLACEMENTS_MAX];
-        assert_eq!(Placement::parse(&many, &[]).unwrap().constraints.len(), PLACEMENTS_MAX);
+        let too_long = Preference::parse(&padded("spread=node.labels.", bytes + 1));
+        assert_eq!(too_long, Err(PlacementError::TooLong));
+        let constraints = vec!["node.role==worker".to_owned(); PLACEMENTS_MAX];
+        assert_eq!(Placement::parse(&constraints, &[]).unwrap().constraints.len(), PLACEMENTS_MAX);
     }
 }

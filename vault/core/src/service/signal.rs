@@ -31,16 +31,16 @@ impl Signal {
         }
         let upper = text.to_ascii_uppercase();
         let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-        if let Some(number) = (1..).zip(NAMES).find_map(|(n, known)| (known == name).then_some(n)) {
+        if let Some(number) = (1..).zip(NAMES).find_map(|(n, candidate)| (candidate == name).then_some(n)) {
             return Ok(Self(number));
         }
-        let behind = name.strip_prefix("RTMIN").ok_or(SignalError)?;
-        let further = match behind.strip_prefix('+') {
+        let suffix = name.strip_prefix("RTMIN").ok_or(SignalError)?;
+        let offset = match suffix.strip_prefix('+') {
             Some(digits) => digits.parse::<u8>().map_err(|_| SignalError)?,
-            None if behind.is_empty() => 0,
+            None if suffix.is_empty() => 0,
             None => return Err(SignalError),
         };
-        Self::from_number(REAL_TIME_FIRST.saturating_add(further).into())
+        Self::from_number(REAL_TIME_FIRST.saturating_add(offset).into())
     }
 
     /// Accepts the number of a signal that can be sent.
@@ -57,11 +57,11 @@ impl Signal {
 
 impl fmt::Display for Signal {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = usize::from(self.0).checked_sub(1).and_then(|at| NAMES.get(at));
+        let name = usize::from(self.0).checked_sub(1).and_then(|index| NAMES.get(index));
         match (name, self.0.checked_sub(REAL_TIME_FIRST)) {
             (Some(name), _) => write!(out, "SIG{name}"),
             (None, Some(0) | None) => out.write_str("SIGRTMIN"),
-            (None, Some(further)) => write!(out, "SIGRTMIN+{further}"),
+            (None, Some(offset)) => write!(out, "SIGRTMIN+{offset}"),
         }
     }
 }

@@ -79,8 +79,8 @@ impl ContainerOptions {
 /// Returns whether the options publish a port or add `NET_BIND_SERVICE`. Commands need neither,
 /// because they listen directly on the node's ports.
 fn wants_ports(options: &ContainerOptions) -> bool {
-    let binds = |capability: &String| capability.ends_with("NET_BIND_SERVICE");
-    !options.ports.is_empty() || options.privileges.added.iter().any(binds)
+    let is_bind_capability = |capability: &String| capability.ends_with("NET_BIND_SERVICE");
+    !options.ports.is_empty() || options.privileges.added.iter().any(is_bind_capability)
 }
 
 #[cfg(test)]
@@ -90,31 +90,31 @@ mod tests {
 
     #[test]
     fn launch_settings_round_trip() {
-        let texts = |image: &str, user: &str| Start {
+        let start_with = |image: &str, user: &str| Start {
             image: image.to_owned(),
             user: user.to_owned(),
             ..Start::default()
         };
-        let around = Start { entrypoint: vec!["sh".to_owned()], ..texts("nginx:1.27", "www-data") };
+        let with_entrypoint = Start { entrypoint: vec!["sh".to_owned()], ..start_with("nginx:1.27", "www-data") };
         let options = ContainerOptions::limited(Limits { pids: 5, ..Limits::default() });
         let limited = Start { options, ..Start::default() };
         for start in
-            [limited, texts("", ""), texts("", "1000:50"), texts("nginx", ""), around.clone()]
+            [limited, start_with("", ""), start_with("", "1000:50"), start_with("nginx", ""), with_entrypoint.clone()]
         {
             let mut task = TaskSpec::default();
             task.set_start(start.clone()).unwrap();
             assert_eq!(task.start(), start);
         }
         let mut task = TaskSpec::default();
-        let refused = task.set_start(Start { image: String::new(), ..around });
+        let refused = task.set_start(Start { image: String::new(), ..with_entrypoint });
         assert_eq!(refused, Err(SpecError::ForImages));
-        assert!(task.set_start(texts("", "www-data")).is_err(), "a user name requires an image");
+        assert!(task.set_start(start_with("", "www-data")).is_err(), "a user name requires an image");
     }
 
     #[test]
     fn port_options_on_a_command_fail_with_a_hint() {
         let port = Port { protocol: Protocol::Tcp, target: 80, published: 80, is_mesh: false };
-        let added = |capability: &str| ContainerOptions {
+        let with_capability = |capability: &str| ContainerOptions {
             privileges: Privileges { added: vec![capability.to_owned()], ..Privileges::default() },
             ..ContainerOptions::default()
         };
@@ -123,12 +123,12 @@ mod tests {
                 ContainerOptions { ports: vec![port], ..ContainerOptions::default() },
                 SpecError::NodePorts,
             ),
-            (added("CAP_NET_BIND_SERVICE"), SpecError::NodePorts),
-            (added("CAP_SYS_ADMIN"), SpecError::ForImages),
+            (with_capability("CAP_NET_BIND_SERVICE"), SpecError::NodePorts),
+            (with_capability("CAP_SYS_ADMIN"), SpecError::ForImages),
         ] {
             let start = Start { options, ..Start::default() };
-            let said = format!("{start:?}");
-            assert_eq!(TaskSpec::default().set_start(start), Err(expected), "{said}");
+            let context = format!("{start:?}");
+            assert_eq!(TaskSpec::default().set_start(start), Err(expected), "{context}");
         }
     }
 }

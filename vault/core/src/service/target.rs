@@ -44,7 +44,7 @@ impl Grant {
 impl TaskSpec {
     /// Checks that every file has a unique path that this kind of task supports.
     pub(super) fn validate_targets(&self) -> Result<(), TargetPathError> {
-        let mut places: BTreeMap<String, &Grant> = BTreeMap::new();
+        let mut by_path: BTreeMap<String, &Grant> = BTreeMap::new();
         for grant in self.grants.iter().filter(|grant| grant.is_file()) {
             let name = grant.name_in_directory();
             if name.is_none() && self.image.is_none() {
@@ -55,7 +55,7 @@ impl TaskSpec {
             }
             let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
             let mut paths = file.into_iter().chain(grant.link().filter(|_| self.image.is_some()));
-            if let Some(first) = paths.find_map(|path| places.insert(path, grant)) {
+            if let Some(first) = paths.find_map(|path| by_path.insert(path, grant)) {
                 let first = first.name.clone();
                 let second = grant.name.clone();
                 let class = grant.class;
@@ -63,9 +63,9 @@ impl TaskSpec {
                 return Err(TargetPathError::Twice { class, first, second, target });
             }
         }
-        for (path, inside) in &places {
-            let mut directories = path.match_indices('/').filter_map(|(at, _)| path.get(..at));
-            if let Some((path, file)) = directories.find_map(|one| places.get_key_value(one)) {
+        for (path, inside) in &by_path {
+            let mut directories = path.match_indices('/').filter_map(|(index, _)| path.get(..index));
+            if let Some((path, file)) = directories.find_map(|dir| by_path.get_key_value(dir)) {
                 let file = file.name.clone();
                 let inside = inside.name.clone();
                 return Err(TargetPathError::FileAndDirectory { path: path.clone(), file, inside });
@@ -84,12 +84,12 @@ mod tests {
 
     /// Grants a secret for each target, or a config if the target starts with `config:`.
     fn targeting(spec: ServiceSpec, targets: &[&str]) -> ServiceSpec {
-        let one = |target: &&str| {
+        let to_grant = |target: &&str| {
             let config = target.strip_prefix("config:");
             let class = if config.is_some() { Class::Config } else { Class::Secret };
             Grant { class, ..grant(ObjectId::from_entropy([1; 17]), "a", config.unwrap_or(target)) }
         };
-        with(spec, |task| task.grants = targets.iter().map(one).collect())
+        with(spec, |task| task.grants = targets.iter().map(to_grant).collect())
     }
 
     #[test]
@@ -107,9 +107,9 @@ mod tests {
             (true, &["config:etc/a/b", "/etc/a"], "/etc/a cannot be both the file"),
         ] {
             let spec = targeting(if has_image { image() } else { spec("web") }, targets);
-            let said = spec.checked().err().map(|error| error.to_string()).unwrap_or_default();
-            let is_so = said.starts_with(expected) && said.is_empty() == expected.is_empty();
-            assert!(is_so, "{targets:?}: {said}");
+            let message = spec.checked().err().map(|error| error.to_string()).unwrap_or_default();
+            let is_expected = message.starts_with(expected) && message.is_empty() == expected.is_empty();
+            assert!(is_expected, "{targets:?}: {message}");
         }
     }
 

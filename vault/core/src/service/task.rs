@@ -70,14 +70,14 @@ impl TaskState {
 
     /// Returns Swarm's number for this state.
     pub fn number(self) -> i32 {
-        let found = Self::ALL.into_iter().find(|(state, _)| *state == self);
-        found.map_or(0, |(_, number)| number)
+        let pair = Self::ALL.into_iter().find(|(state, _)| *state == self);
+        pair.map_or(0, |(_, number)| number)
     }
 
     /// Returns the state with this Swarm number.
     pub fn from_number(number: i32) -> Option<Self> {
-        let found = Self::ALL.into_iter().find(|(_, n)| *n == number);
-        found.map(|(state, _)| state)
+        let pair = Self::ALL.into_iter().find(|(_, n)| *n == number);
+        pair.map(|(state, _)| state)
     }
 
     /// Returns the state's display name.
@@ -130,17 +130,17 @@ pub struct ContainerStatus {
 impl ContainerStatus {
     /// Validates a node's report, because it will be stored and printed to terminals. Drops ports
     /// that were not requested, and returns `None` if the container ID is malformed.
-    pub(crate) fn sanitized(&self, asked: &[Port]) -> Option<Self> {
+    pub(crate) fn sanitized(&self, requested: &[Port]) -> Option<Self> {
         let is_id = self.id.len() == CONTAINER_ID_BYTES
             && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_asked = |port: &&Port| {
-            asked.iter().any(|one| (one.protocol, one.target) == (port.protocol, port.target))
+        let is_requested = |port: &&Port| {
+            requested.iter().any(|other| (other.protocol, other.target) == (port.protocol, port.target))
         };
-        let mut ports: Vec<_> = self.ports.iter().filter(is_asked).copied().collect();
+        let mut ports: Vec<_> = self.ports.iter().filter(is_requested).copied().collect();
         // Engines list each port twice, for IPv4 and IPv6.
         ports.sort_by_key(|port| (port.published, port.protocol));
         ports.dedup();
-        ports.truncate(asked.len());
+        ports.truncate(requested.len());
         is_id.then(|| Self { id: self.id.clone(), ports })
     }
 }
@@ -171,13 +171,13 @@ impl HeldVersion {
     }
 
     /// Groups a sorted list by version. A version appears twice if it is also held as `standby`.
-    pub fn grouped(all: &[Self]) -> impl Iterator<Item = &[Self]> {
-        all.chunk_by(|a, b| (a.object, a.version) == (b.object, b.version))
+    pub fn grouped(versions: &[Self]) -> impl Iterator<Item = &[Self]> {
+        versions.chunk_by(|a, b| (a.object, a.version) == (b.object, b.version))
     }
 
     /// Returns each version in a sorted list once.
-    pub fn distinct(all: &[Self]) -> impl Iterator<Item = &Self> {
-        Self::grouped(all).filter_map(<[Self]>::first)
+    pub fn distinct(versions: &[Self]) -> impl Iterator<Item = &Self> {
+        Self::grouped(versions).filter_map(<[Self]>::first)
     }
 }
 
@@ -234,13 +234,13 @@ mod tests {
     fn reported_container_status_is_sanitized() {
         let port =
             |target, published| Port { protocol: Protocol::Tcp, target, published, is_mesh: false };
-        let asked = [port(80, 0)];
-        let said =
+        let requested = [port(80, 0)];
+        let status =
             |id: &str, ports: &[Port]| ContainerStatus { id: id.repeat(64), ports: ports.to_vec() };
-        let many = said("a", &[port(81, 1), port(80, 2), port(80, 2), port(80, 3)]);
-        assert_eq!(many.sanitized(&asked), Some(said("a", &[port(80, 2)])));
+        let reported = status("a", &[port(81, 1), port(80, 2), port(80, 2), port(80, 3)]);
+        assert_eq!(reported.sanitized(&requested), Some(status("a", &[port(80, 2)])));
         for id in ["", "aa", "\x1b"] {
-            assert_eq!(said(id, &[]).sanitized(&asked), None, "{id:?}");
+            assert_eq!(status(id, &[]).sanitized(&requested), None, "{id:?}");
         }
     }
 

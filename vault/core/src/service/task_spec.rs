@@ -300,8 +300,8 @@ impl RunAs {
 
     /// Accepts any IDs except 0 and `u32::MAX`, which the kernel interprets as "unchanged".
     pub fn from_numbers(uid: u32, gid: u32) -> Result<Self, TaskSpecError> {
-        let is_somebody = |number: u32| number != 0 && number != u32::MAX;
-        if is_somebody(uid) && is_somebody(gid) {
+        let is_valid_id = |number: u32| number != 0 && number != u32::MAX;
+        if is_valid_id(uid) && is_valid_id(gid) {
             Ok(Self { uid, gid })
         } else {
             Err(TaskSpecError::User)
@@ -323,8 +323,8 @@ impl Hostname {
     /// Parses a hostname, or a template that renders one.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
         let is_template = text.contains("{{") && text.len() <= HOSTNAME_TEMPLATE_BYTES_MAX;
-        let fits = Self::is_plain(text) || is_template && Template::parse(text.as_bytes()).is_ok();
-        if fits { Ok(Self(text.into())) } else { Err(TaskSpecError::Hostname) }
+        let is_valid = Self::is_plain(text) || is_template && Template::parse(text.as_bytes()).is_ok();
+        if is_valid { Ok(Self(text.into())) } else { Err(TaskSpecError::Hostname) }
     }
 
     /// Returns whether the text is a valid literal hostname.
@@ -349,8 +349,8 @@ pub struct Workdir(Box<str>);
 impl Workdir {
     /// Parses an absolute path. Only the task's node can check that it exists.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
-        let fits = text.starts_with('/') && text.len() <= WORKDIR_BYTES_MAX && !text.contains('\0');
-        if fits { Ok(Self(text.into())) } else { Err(TaskSpecError::Workdir) }
+        let is_valid = text.starts_with('/') && text.len() <= WORKDIR_BYTES_MAX && !text.contains('\0');
+        if is_valid { Ok(Self(text.into())) } else { Err(TaskSpecError::Workdir) }
     }
 
     pub fn as_str(&self) -> &str {
@@ -401,13 +401,13 @@ mod tests {
 
     #[test]
     fn file_owner_must_be_numeric() {
-        for (given, expected) in
+        for (text, expected) in
             [("", None), ("0", Some(0)), ("1000", Some(1000)), ("4294967294", Some(u32::MAX - 1))]
         {
-            assert_eq!(owner("uid", given).unwrap(), expected, "{given}");
+            assert_eq!(owner("uid", text).unwrap(), expected, "{text}");
         }
-        for given in ["root", "-1", "4294967296", " 1", "1 "] {
-            assert!(owner("uid", given).is_err(), "{given}");
+        for text in ["root", "-1", "4294967296", " 1", "1 "] {
+            assert!(owner("uid", text).is_err(), "{text}");
         }
     }
 

@@ -92,32 +92,32 @@ fn link_into_mount_or_read_only_container_is_rejected() {
         })
     };
     let name = SecretName::parse("a").unwrap();
-    let into = |class, path: &str| {
+    let into_mount = |class, path: &str| {
         Err(SpecError::LinkIntoMount { class, name: name.clone(), path: path.into() })
     };
-    let among = |class, path: &str| {
+    let among_files = |class, path: &str| {
         Err(SpecError::LinkAmongFiles { class, name: name.clone(), path: path.into() })
     };
     let secret = Class::Secret;
     let config = Class::Config;
     let read_only = Err(SpecError::LinkIntoReadOnly { class: config, name: name.clone() });
     for (class, target, mount, is_read_only, expected) in [
-        (config, "/etc/app/a", "/etc/app", false, into(config, "/etc/app/a")),
-        (config, "/etc/app/a", "/etc/app/", false, into(config, "/etc/app/a")),
-        (config, "/etc/app", "/etc/app", false, into(config, "/etc/app")),
+        (config, "/etc/app/a", "/etc/app", false, into_mount(config, "/etc/app/a")),
+        (config, "/etc/app/a", "/etc/app/", false, into_mount(config, "/etc/app/a")),
+        (config, "/etc/app", "/etc/app", false, into_mount(config, "/etc/app")),
         (config, "/etc/application", "/etc/app", false, Ok(())),
-        (config, "/run/x/a", "/var/run/x", false, into(config, "/run/x/a")),
-        (config, "a", "/a", false, into(config, "/a")),
+        (config, "/run/x/a", "/var/run/x", false, into_mount(config, "/run/x/a")),
+        (config, "a", "/a", false, into_mount(config, "/a")),
         (secret, "a", "/a", false, Ok(())),
-        (secret, "/srv/a", "/srv", false, into(secret, "/srv/a")),
+        (secret, "/srv/a", "/srv", false, into_mount(secret, "/srv/a")),
         (config, "/run/configs/a", "/etc", true, Ok(())),
         (config, "a", "/etc", true, read_only),
-        (secret, "/var/run/secrets/a", "/etc", false, among(secret, "/var/run/secrets/a")),
+        (secret, "/var/run/secrets/a", "/etc", false, among_files(secret, "/var/run/secrets/a")),
         (secret, "/run/secrets/a/b", "/etc", false, Ok(())),
-        (config, "/run/secrets/a", "/etc", false, among(config, "/run/secrets/a")),
+        (config, "/run/secrets/a", "/etc", false, among_files(config, "/run/secrets/a")),
     ] {
-        let unfit = spec(class, target, mount, is_read_only).task.validate();
-        assert_eq!(unfit, expected, "{class} {target}, {mount}");
+        let result = spec(class, target, mount, is_read_only).task.validate();
+        assert_eq!(result, expected, "{class} {target}, {mount}");
     }
 }
 
@@ -125,12 +125,12 @@ fn link_into_mount_or_read_only_container_is_rejected() {
 fn specs_over_the_limits_are_rejected() {
     let id = ObjectId::from_entropy([1; 17]);
     let good = || spec("web");
-    let twice = vec![grant(id, "a", "x"), grant(id, "b", "x")];
+    let conflicting = vec![grant(id, "a", "x"), grant(id, "b", "x")];
     let command = |words: &[&str]| {
         with(good(), |task| task.command = words.iter().map(|word| (*word).into()).collect())
     };
     let env = |entry: &str| with(good(), |task| task.env = vec![entry.into()]);
-    let late = RestartPolicy { window_ns: SERVICE_TIME_NS_MAX + 1, ..RestartPolicy::default() };
+    let long_window = RestartPolicy { window_ns: SERVICE_TIME_NS_MAX + 1, ..RestartPolicy::default() };
     let secs = SERVICE_TIME_NS_MAX / 1_000_000_000;
     for (changed, expected) in [
         (command(&[]), SpecError::CommandMissing),
@@ -163,7 +163,7 @@ fn specs_over_the_limits_are_rejected() {
             SpecError::ReplicasTooMany { asked: REPLICAS_MAX + 1 },
         ),
         (
-            ServiceSpec { restart: late, ..good() },
+            ServiceSpec { restart: long_window, ..good() },
             SpecError::TimeTooLong { what: "the restart window", secs },
         ),
         (
@@ -174,7 +174,7 @@ fn specs_over_the_limits_are_rejected() {
             SpecError::FailureRatio,
         ),
         (
-            granting("web", twice),
+            granting("web", conflicting),
             SpecError::Place(TargetPathError::Twice {
                 class: Class::Secret,
                 first: SecretName::parse("a").unwrap(),
@@ -199,26 +199,26 @@ fn specs_over_the_limits_are_rejected() {
 fn specs_at_the_limits_are_accepted() {
     let id = ObjectId::from_entropy([1; 17]);
     let grants = (0..GRANTS_MAX).map(|n| grant(id, "a", &format!("x{n}"))).collect();
-    let most = with(granting("web", grants), |task| {
+    let largest = with(granting("web", grants), |task| {
         task.command = vec!["a".repeat(COMMAND_BYTES_MAX - 8), String::new()];
         task.env = vec!["A=b=c".into(), "AB=".into()];
         task.stop.grace_ns = SERVICE_TIME_NS_MAX;
     });
-    let all = UpdateRules { failures_permille: PERMILLE, ..UpdateRules::default() };
-    let most = ServiceSpec { replicas: REPLICAS_MAX, update: all, rollback: all, ..most };
-    assert_eq!(most.clone().checked(), Ok(most.clone()));
+    let rules = UpdateRules { failures_permille: PERMILLE, ..UpdateRules::default() };
+    let largest = ServiceSpec { replicas: REPLICAS_MAX, update: rules, rollback: rules, ..largest };
+    assert_eq!(largest.clone().checked(), Ok(largest.clone()));
     let long = with(spec("web"), |task| task.command = vec!["a".into(); SERVICE_ENTRIES_MAX]);
     assert_eq!(long.clone().checked(), Ok(long));
-    let more = |change: fn(&mut TaskSpec)| with(most.clone(), change).checked().unwrap_err();
+    let error_after = |change: fn(&mut TaskSpec)| with(largest.clone(), change).checked().unwrap_err();
     let bytes = COMMAND_BYTES_MAX + 1;
-    let longer = more(|task| task.env = vec!["A=b=c".into(), "AB=c".into()]);
+    let too_long = error_after(|task| task.env = vec!["A=b=c".into(), "AB=c".into()]);
     assert_eq!(
-        longer,
+        too_long,
         SpecError::CommandTooLong { bytes },
         "command and environment share one limit"
     );
-    let granted = more(|task| task.grants.extend(task.grants.first().cloned()));
-    assert_eq!(granted, SpecError::GrantsTooMany { count: GRANTS_MAX + 1 });
-    let second = more(|task| task.env = vec!["A=b".into(), "=".into()]);
-    assert_eq!(second, SpecError::Env { position: 2 });
+    let too_many = error_after(|task| task.grants.extend(task.grants.first().cloned()));
+    assert_eq!(too_many, SpecError::GrantsTooMany { count: GRANTS_MAX + 1 });
+    let bad_env = error_after(|task| task.env = vec!["A=b".into(), "=".into()]);
+    assert_eq!(bad_env, SpecError::Env { position: 2 });
 }

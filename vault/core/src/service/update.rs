@@ -87,9 +87,9 @@ pub struct Update {
 
 impl Update {
     /// Creates an update that has just started.
-    pub fn started(since: u64, at: Timestamp, cause: Cause, message: String) -> Self {
+    pub fn started(since: u64, now: Timestamp, cause: Cause, message: String) -> Self {
         let progress = Progress::Running;
-        Self { since, cause, progress, started_at: at, ended_at: None, message }
+        Self { since, cause, progress, started_at: now, ended_at: None, message }
     }
 
     /// Returns whether tasks are still being replaced.

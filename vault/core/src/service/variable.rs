@@ -53,8 +53,8 @@ impl TaskSpec {
     }
 
     pub(super) fn validate_variables(&self) -> Result<(), VariableError> {
-        let typed = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
-        let mut taken: BTreeSet<&str> = typed.collect();
+        let env_names = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
+        let mut names: BTreeSet<&str> = env_names.collect();
         for grant in &self.grants {
             let Some(variable) = &grant.variable else { continue };
             if !grant.class.is_secret() || !grant.is_file() {
@@ -65,7 +65,7 @@ impl TaskSpec {
                 let variable = variable.clone();
                 return Err(VariableError::Image { path, variable });
             }
-            if !taken.insert(variable.as_str()) {
+            if !names.insert(variable.as_str()) {
                 return Err(VariableError::Twice(variable.clone()));
             }
             if matches!(self.follow, Follow::Live(_)) {
@@ -100,12 +100,12 @@ mod tests {
     #[test]
     fn secret_variables_require_a_command_and_unique_names() {
         let db = || in_variable("x", "DB");
-        let of_image = |target: &str| {
+        let image_spec = |target: &str| {
             with(image(), |task| {
                 (task.grants, task.follow) = (vec![in_variable(target, "DB")], Follow::Restart);
             })
         };
-        let refused_image =
+        let image_error =
             |path: &str| Err(VariableError::Image { path: path.to_owned(), variable: name("DB") });
         let no_secret = || Err(VariableError::NoSecret { name: db().name });
         let follow = |follow| with(granting("web", vec![db()]), |task| task.follow = follow);
@@ -118,8 +118,8 @@ mod tests {
             (follow(Follow::Pinned), Ok(())),
             (follow(Follow::default()), Err(VariableError::Live(name("DB")))),
             (follow(Follow::Live(Some(Signal::TERM))), Err(VariableError::Live(name("DB")))),
-            (of_image("x"), refused_image("/run/secrets/x")),
-            (of_image("/etc/x"), refused_image("/etc/x")),
+            (image_spec("x"), image_error("/run/secrets/x")),
+            (image_spec("/etc/x"), image_error("/etc/x")),
             (restarted(vec![Grant { class: Class::Config, ..db() }]), no_secret()),
             (restarted(vec![Grant { purpose: Purpose::Registry, ..db() }]), no_secret()),
         ] {
@@ -133,16 +133,16 @@ mod tests {
         let live = Follow::default();
         let signalled = Follow::Live(Some(Signal::TERM));
         let plain = grant(ObjectId::from_entropy([1; 17]), "db", "x");
-        for (grant, said, expected) in [
+        for (grant, follow, expected) in [
             (&plain, live, live),
             (&in_variable("x", "DB"), live, Follow::Restart),
             (&in_variable("x", "DB"), signalled, signalled),
             (&in_variable("x", "DB"), Follow::Pinned, Follow::Pinned),
         ] {
             let grants = vec![grant.clone()];
-            let mut task = TaskSpec { grants, follow: said, ..TaskSpec::default() };
+            let mut task = TaskSpec { grants, follow, ..TaskSpec::default() };
             task.settle_follow(Follow::Restart);
-            assert_eq!(task.follow, expected, "{grant:?}, {said:?}");
+            assert_eq!(task.follow, expected, "{grant:?}, {follow:?}");
         }
     }
 }

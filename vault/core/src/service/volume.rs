@@ -110,19 +110,19 @@ impl ServiceSpec {
     }
 }
 
-/// Rejects a spec that misuses the volume label. `known` is the spec being replaced.
+/// Rejects a spec that misuses the volume label. `existing` is the spec being replaced.
 ///
 /// The label hides a service from `service ls` and protects it from removal, so it must not be used
 /// to hide a real program, and it must not be removable.
 pub fn refuse_false_volume(
-    known: Option<&ServiceSpec>,
-    wanted: &ServiceSpec,
+    existing: Option<&ServiceSpec>,
+    requested: &ServiceSpec,
 ) -> Result<(), ChangeError> {
-    let TaskSpec { image, command, env, health, .. } = wanted.task.as_ref();
+    let TaskSpec { image, command, env, health, .. } = requested.task.as_ref();
     let is_idle =
         image.is_none() && *command == VOLUME_COMMAND && env.is_empty() && health.is_none();
-    let is_relabeled = known.is_some_and(|known| known.is_volume() != wanted.is_volume());
-    if is_relabeled || wanted.is_volume() && !is_idle {
+    let is_relabeled = existing.is_some_and(|existing| existing.is_volume() != requested.is_volume());
+    if is_relabeled || requested.is_volume() && !is_idle {
         return Err(ChangeError::VolumeLabel);
     }
     Ok(())
@@ -138,27 +138,27 @@ impl VolumeUse {
     /// Returns whether the volume's files held a different version of this object when the node
     /// last reported.
     pub(crate) fn predates(&self, held: HeldVersion) -> bool {
-        self.shown.iter().any(|shown| shown.object == held.object) && !self.shown.contains(&held)
+        self.shown.iter().any(|version| version.object == held.object) && !self.shown.contains(&held)
     }
 }
 
 impl VolumeReport {
     /// Looks up a volume's entry by name.
     pub fn volume(&self, name: &str) -> Option<&VolumeUse> {
-        self.volumes.iter().find(|one| one.volume == name)
+        self.volumes.iter().find(|usage| usage.volume == name)
     }
 
     /// Returns the reason that the report may be incomplete, if this could affect a volume for
-    /// which `matters` returns true.
-    pub fn blind_spot_for(&self, matters: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
+    /// which `is_relevant` returns true.
+    pub fn blind_spot_for(&self, is_relevant: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
         // Every volume that is mounted or loaded is listed, unless the report was truncated.
-        let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(matters);
+        let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(is_relevant);
         Some(self.blind_spot.as_str()).filter(|text| applies && !text.is_empty())
     }
 
     /// Returns the versions held by all consumers, including duplicates.
     pub fn held(&self) -> impl Iterator<Item = &HeldVersion> {
-        self.volumes.iter().flat_map(|one| &one.consumers).flat_map(|consumer| &consumer.held)
+        self.volumes.iter().flat_map(|usage| &usage.consumers).flat_map(|consumer| &consumer.held)
     }
 
     /// Truncates the report to its limits and makes its strings safe to print to a terminal.
@@ -166,25 +166,25 @@ impl VolumeReport {
     pub fn bounded(mut self) -> Self {
         let mut entries = 0_usize;
         let mut versions = 0_usize;
-        let mut is_cut = false;
-        let mut fits = |held: &[HeldVersion]| {
+        let mut is_truncated = false;
+        let mut try_add = |held: &[HeldVersion]| {
             (entries, versions) = (entries.saturating_add(1), versions.saturating_add(held.len()));
-            is_cut |= entries > CONSUMERS_MAX || versions > HELD_REPORTED_MAX;
-            !is_cut
+            is_truncated |= entries > CONSUMERS_MAX || versions > HELD_REPORTED_MAX;
+            !is_truncated
         };
-        self.volumes.retain_mut(|one| {
-            let is_kept = fits(&one.shown);
-            one.consumers.retain(|consumer| fits(&consumer.held));
+        self.volumes.retain_mut(|usage| {
+            let is_kept = try_add(&usage.shown);
+            usage.consumers.retain(|consumer| try_add(&consumer.held));
             is_kept
         });
-        if is_cut {
+        if is_truncated {
             TOO_MANY.clone_into(&mut self.blind_spot);
         }
         sanitize(&mut self.blind_spot);
-        for one in &mut self.volumes {
-            sanitize(&mut one.volume);
-            one.consumers.iter_mut().for_each(|consumer| sanitize(&mut consumer.name));
-            if let Restart::Failed(reason) = &mut one.restart {
+        for usage in &mut self.volumes {
+            sanitize(&mut usage.volume);
+            usage.consumers.iter_mut().for_each(|consumer| sanitize(&mut consumer.name));
+            if let Restart::Failed(reason) = &mut usage.restart {
                 sanitize(reason);
             }
         }
@@ -193,7 +193,7 @@ impl VolumeReport {
 }
 
 fn sanitize(text: &mut String) {
-    let printable = |letter: char| if letter.is_ascii_graphic() { letter } else { ' ' };
+    let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
     *text = text.chars().take(CONSUMER_TEXT_BYTES_MAX).map(printable).collect();
 }
 
@@ -227,11 +227,11 @@ mod tests {
         let kind = HolderKind::Unit;
         let on_rotation = OnRotation::Nothing;
         let consumer = Consumer { kind, name: "a\u{1b}".repeat(999), held: vec![], on_rotation };
-        let one = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
-        let report = VolumeReport { volumes: vec![one; 2], ..VolumeReport::default() }.bounded();
-        let [kept] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };
-        assert_eq!(kept.consumers.len(), CONSUMERS_MAX - 1);
-        assert_eq!(kept.consumers[0].name, "a ".repeat(CONSUMER_TEXT_BYTES_MAX / 2));
+        let usage = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
+        let report = VolumeReport { volumes: vec![usage; 2], ..VolumeReport::default() }.bounded();
+        let [usage] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };
+        assert_eq!(usage.consumers.len(), CONSUMERS_MAX - 1);
+        assert_eq!(usage.consumers[0].name, "a ".repeat(CONSUMER_TEXT_BYTES_MAX / 2));
         assert!(report.blind_spot.contains("more containers and units"));
         assert_eq!(report.clone().bounded(), report);
     }

@@ -13,24 +13,24 @@ pub trait Word: Copy + PartialEq + 'static {
 
     /// Returns the keyword used on the command line, by Docker clients and in Compose files.
     fn word(self) -> &'static str {
-        Self::ALL.iter().find(|(known, _)| *known == self).map_or("", |(_, word)| word)
+        Self::ALL.iter().find(|(variant, _)| *variant == self).map_or("", |(_, word)| word)
     }
 
     /// Parses a keyword. This is the inverse of `word`.
     fn parse_word(text: &str) -> Option<Self> {
-        Self::ALL.iter().find(|(_, word)| *word == text).map(|(known, _)| *known)
+        Self::ALL.iter().find(|(_, word)| *word == text).map(|(variant, _)| *variant)
     }
 
     /// Returns the number that encodes this variant in messages.
     fn number(self) -> u32 {
-        let at = Self::ALL.iter().position(|(known, _)| *known == self);
-        at.and_then(|at| u32::try_from(at).ok()).unwrap_or(u32::MAX)
+        let index = Self::ALL.iter().position(|(variant, _)| *variant == self);
+        index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX)
     }
 
     /// Decodes a variant. This is the inverse of `number`.
     fn from_number(number: u32) -> Option<Self> {
-        let known = usize::try_from(number).ok().and_then(|at| Self::ALL.get(at));
-        known.map(|(known, _)| *known)
+        let pair = usize::try_from(number).ok().and_then(|index| Self::ALL.get(index));
+        pair.map(|(variant, _)| *variant)
     }
 }
 
@@ -66,9 +66,9 @@ mod tests {
     use super::*;
 
     fn assert_round_trips<T: Word + std::fmt::Debug>() {
-        for (known, word) in T::ALL {
-            assert_eq!(T::parse_word(word), Some(*known));
-            assert_eq!(T::from_number(known.number()), Some(*known));
+        for (variant, word) in T::ALL {
+            assert_eq!(T::parse_word(word), Some(*variant));
+            assert_eq!(T::from_number(variant.number()), Some(*variant));
         }
         assert_eq!((T::parse_word("?"), T::from_number(99)), (None, None));
     }

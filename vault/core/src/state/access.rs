@@ -58,14 +58,14 @@ impl State {
         versions: &[(ObjectId, u32)],
         now: Timestamp,
     ) -> Result<(), Refusal> {
-        let mut found = Vec::new();
+        let mut resolved = Vec::new();
         for (id, number) in versions {
             let secret = self.secrets().get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;
             if secret.version(*number).is_none() {
                 return Err(no_version(Class::Secret, secret, &VersionRef::Number(*number)));
             }
-            found.push((secret.as_ref(), *number));
+            resolved.push((secret.as_ref(), *number));
         }
-        self.refuse_any_deleted(found, now)
+        self.refuse_any_deleted(resolved, now)
     }
 }

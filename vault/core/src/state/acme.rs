@@ -117,7 +117,7 @@ impl State {
         let mut next = Acme::clone(&self.acme);
         next.salt.get_or_insert(salt);
         next.put_key(key);
-        next.require_room(id).map_err(|full| RefusalKind::Full.because(full.detail))?;
+        next.require_room(id).map_err(|problem| RefusalKind::Full.because(problem.detail))?;
         self.put_workload_key(id, secret)?;
         self.acme = Arc::new(next);
         stamp.audit(detail);

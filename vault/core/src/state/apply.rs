@@ -44,7 +44,7 @@ impl State {
             SecretAction::Consul(action) => self.act_on_consul_keys(stamp, action),
             SecretAction::Kv(action) => self.act_on_kv(stamp, action),
             SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
-            SecretAction::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),
+            SecretAction::DestroyVersion(class, version) => self.destroy_version(stamp, class, version),
             SecretAction::Update(class, update) => self.update_secret(stamp, class, update),
             // This changes nothing. Its purpose is to record the read in the log.
             SecretAction::Read(versions) => {
@@ -57,7 +57,7 @@ impl State {
         match action {
             ServiceAction::Create(id, spec) => self.create_service(stamp, id, *spec),
             ServiceAction::Update(update) => self.update_service(stamp, update),
-            ServiceAction::Rollback(id, seen) => self.rollback_service(stamp, id, seen),
+            ServiceAction::Rollback(id, version_index) => self.rollback_service(stamp, id, version_index),
             ServiceAction::Remove(id) => self.remove_service(stamp, id),
             ServiceAction::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
             ServiceAction::ReportTasks(node, reports) => {
@@ -73,15 +73,15 @@ impl State {
             NodeAction::Admit(node) => self.admit_node(stamp, *node),
             NodeAction::Renew(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
             NodeAction::RetireOldKeys(id, pin) => self.retire_old_keys(stamp, id, pin),
-            NodeAction::DescribeManager(id, place) => self.describe_manager(stamp, id, place),
-            NodeAction::Describe(id, said) => self.describe_node(stamp, id, *said),
+            NodeAction::DescribeManager(id, description) => self.describe_manager(stamp, id, description),
+            NodeAction::Describe(id, description) => self.describe_node(stamp, id, *description),
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
             NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
             NodeAction::ChangeSeat(id, raft_id, change) => {
                 self.change_seat(stamp, id, raft_id, change)
             }
             NodeAction::Update(update) => self.update_node(stamp, update),
-            NodeAction::Confirm(id, known) => self.confirm_node(stamp, id, known),
+            NodeAction::Confirm(id, attributes) => self.confirm_node(stamp, id, attributes),
             NodeAction::Remove(id, force) => self.remove_node(stamp, id, force),
             NodeAction::Report(reports) => Ok(self.report_nodes(stamp, reports)),
         }
@@ -107,7 +107,7 @@ impl State {
 
     fn act_on_cluster(&mut self, stamp: &mut Stamp, action: ClusterAction) -> ActionResult {
         match action {
-            ClusterAction::Create(first) => self.create_cluster(stamp, *first),
+            ClusterAction::Create(create_args) => self.create_cluster(stamp, *create_args),
             ClusterAction::RaiseLevel(raise) => {
                 self.raise_level(stamp, raise);
                 Ok(Outcome::Done)

@@ -19,7 +19,7 @@ impl State {
                 let nodes = &self.nodes;
                 heads
                     .managers
-                    .retain(|id, _| nodes.get(id).is_some_and(|one| one.raft_id.is_some()));
+                    .retain(|id, _| nodes.get(id).is_some_and(|manager| manager.raft_id.is_some()));
                 if let Some(node) = nodes.get(&node) {
                     heads.publish(node, keep_secs, &reports, self.clock);
                 }

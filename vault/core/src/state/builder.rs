@@ -35,9 +35,9 @@ pub struct StateBuilder(State);
 /// bindings.
 impl Default for StateBuilder {
     fn default() -> Self {
-        let mut parts = Self(State::default());
-        *parts.policy() = Policy::empty();
-        parts
+        let mut builder = Self(State::default());
+        *builder.policy() = Policy::empty();
+        builder
     }
 }
 
@@ -70,8 +70,8 @@ impl StateBuilder {
     }
 
     /// Restores the requested and oldest data key epochs, which differ during a key rotation.
-    pub fn epochs(&mut self, wanted: Epoch, oldest: Epoch) {
-        self.0.wanted_epoch = wanted.max(self.0.epoch);
+    pub fn epochs(&mut self, requested: Epoch, oldest: Epoch) {
+        self.0.wanted_epoch = requested.max(self.0.epoch);
         self.0.oldest_epoch = oldest;
     }
 

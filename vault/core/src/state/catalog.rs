@@ -36,16 +36,16 @@ impl State {
     /// one is given. It is much cheaper than `instances`, because anonymous DNS clients call it.
     pub fn healthy_addresses(&self, name: &str, tag: Option<&str>) -> Vec<SocketAddr> {
         let name = Folded::of(name);
-        let has = |tags: &[String], tag: &str| tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
+        let has_tag = |tags: &[String], tag: &str| tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag));
         let Some(service) = self.services.by_name(&name) else {
             let registered = self.registrations().named(&name);
             return registered
-                .filter(|one| one.spec.checks.iter().all(|check| check.status != Health::Critical))
-                .filter(|one| tag.is_none_or(|tag| has(&one.spec.tags, tag)))
-                .map(|one| SocketAddr::new(one.address(), one.spec.port))
+                .filter(|registration| registration.spec.checks.iter().all(|check| check.status != Health::Critical))
+                .filter(|registration| tag.is_none_or(|tag| has_tag(&registration.spec.tags, tag)))
+                .map(|registration| SocketAddr::new(registration.address(), registration.spec.port))
                 .collect();
         };
-        if tag.is_some_and(|tag| !has(&labels::tags(&service.spec.labels), tag)) {
+        if tag.is_some_and(|tag| !has_tag(&labels::tags(&service.spec.labels), tag)) {
             return Vec::new();
         }
         let endpoints = self.tasks.of_service(service.id).filter_map(|task| self.endpoint(task));
@@ -70,11 +70,11 @@ impl State {
         let tasks = services.filter_map(|service| self.task_instances(service).next());
         let mut instances: Vec<_> = tasks.chain(self.visible_registered(rights)).collect();
         listing::shrink(&mut instances);
-        let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut tags_by_service = BTreeMap::<_, BTreeSet<_>>::new();
         for instance in instances {
-            all.entry(instance.service).or_default().extend(instance.tags.iter().cloned());
+            tags_by_service.entry(instance.service).or_default().extend(instance.tags.iter().cloned());
         }
-        all
+        tags_by_service
     }
 
     /// Returns the cluster's nodes in name order, if the caller may see nodes.
@@ -93,9 +93,9 @@ impl State {
         if let Some(node) = NodeId::parse(name).ok().and_then(|id| self.node(id)) {
             return CatalogNode::of(node);
         }
-        let named = self.nodes().filter(|node| node.name().eq_ignore_ascii_case(name));
+        let matching = self.nodes().filter(|node| node.name().eq_ignore_ascii_case(name));
         let (confirmed, others): (Vec<_>, Vec<_>) =
-            named.partition(|node| node.has_confirmed_hostname());
+            matching.partition(|node| node.has_confirmed_hostname());
         match (confirmed.as_slice(), others.as_slice()) {
             ([node], _) | ([], [node]) => CatalogNode::of(node),
             _ => None,
@@ -111,9 +111,9 @@ impl State {
     }
 
     fn registered_instances(&self, name: &Folded) -> Vec<Instance> {
-        let mut all: Vec<_> = self.registrations().named(name).collect();
-        all.sort_by_key(|&one| (one.agent, &one.spec.id));
-        all.into_iter().map(|one| registered_instance(one)).collect()
+        let mut registrations: Vec<_> = self.registrations().named(name).collect();
+        registrations.sort_by_key(|&registration| (registration.agent, &registration.spec.id));
+        registrations.into_iter().map(|registration| registered_instance(registration)).collect()
     }
 
     fn task_instances(&self, service: &Service) -> impl Iterator<Item = Instance> {
@@ -144,8 +144,8 @@ impl State {
         }
         let port = listed_port(self.services.get(task.service.object())?, task)?;
         let node = CatalogNode::of(self.node(task.node)?)?;
-        let runs = task.status.state == TaskState::Running && task.desired == TaskState::Running;
-        let status = Health::passing_if(runs).max(node.status);
+        let is_running = task.status.state == TaskState::Running && task.desired == TaskState::Running;
+        let status = Health::passing_if(is_running).max(node.status);
         Some((node, port, status))
     }
 
@@ -224,7 +224,7 @@ fn listed_port(service: &Service, task: &Task) -> Option<u16> {
     if port.published != 0 {
         return Some(port.published);
     }
-    let is_same = |one: &&Port| (one.protocol, one.target) == (port.protocol, port.target);
+    let is_same = |other: &&Port| (other.protocol, other.target) == (port.protocol, port.target);
     let reported = task.status.container.as_ref()?.ports.iter().find(is_same)?;
     Some(reported.published).filter(|number| *number != 0)
 }

@@ -54,20 +54,20 @@ impl State {
         path: &'a Folded,
         separator: &str,
     ) -> Result<Vec<(&'a str, &'a Versioned)>, AccessRefusal> {
-        let mut listed = Vec::<(&str, &Versioned)>::new();
+        let mut keys = Vec::<(&str, &Versioned)>::new();
         let mut bytes = 0_usize;
         let visible = rights.list_under(Kind::Config, self.configs(), path, None);
         for (scanned, config) in visible.enumerate() {
             let name = config.name.as_str();
             let rest = name.strip_prefix(path.as_str()).filter(|_| !separator.is_empty());
-            let (_, hidden) = rest.and_then(|rest| rest.split_once(separator)).unwrap_or_default();
-            let key = key_of(config).strip_suffix(hidden).unwrap_or_default();
-            let is_new = listed.last().is_none_or(|(last, _)| *last != key);
+            let (_, suffix) = rest.and_then(|rest| rest.split_once(separator)).unwrap_or_default();
+            let key = key_of(config).strip_suffix(suffix).unwrap_or_default();
+            let is_new = keys.last().is_none_or(|(last, _)| *last != key);
             if is_new && rights.may(verb, Kind::Config, name) {
-                let read = config.current_version().filter(|_| verb == Verb::Read);
-                let sizes = [ENTRY_BYTES, key.len(), read.map_or(0, |one| one.sealed.value_len())];
+                let current = config.current_version().filter(|_| verb == Verb::Read);
+                let sizes = [ENTRY_BYTES, key.len(), current.map_or(0, |version| version.sealed.value_len())];
                 bytes = sizes.into_iter().fold(bytes, usize::saturating_add);
-                listed.push((key, config));
+                keys.push((key, config));
             }
             if scanned >= SCANNED_KEYS_MAX || bytes > LISTING_BYTES_MAX {
                 return Err(invalid(format!(
@@ -75,13 +75,13 @@ impl State {
                 )));
             }
         }
-        Ok(listed)
+        Ok(keys)
     }
 
     pub(super) fn keys_under(&self, prefix: &KeyPrefix) -> impl Iterator<Item = &Arc<Versioned>> {
-        let first = prefix.path();
-        let named = self.configs().named_from(&first, None);
-        named.take_while(move |(name, _)| name.starts_with(&first)).map(|(_, config)| config)
+        let start = prefix.path();
+        let entries = self.configs().named_from(&start, None);
+        entries.take_while(move |(name, _)| name.starts_with(&start)).map(|(_, config)| config)
     }
 
     /// Returns the memory that an action adds. A replaced value is freed unless it is in use.
@@ -94,7 +94,7 @@ impl State {
         };
         let freed =
             config.current_version().filter(|_| config.tags.len() == 1 && !self.is_watched(config));
-        bytes.saturating_sub(freed.map_or(0, |one| version_bytes(&one.sealed, &one.form)))
+        bytes.saturating_sub(freed.map_or(0, |version| version_bytes(&version.sealed, &version.form)))
     }
 
     pub(super) fn act_on_consul_keys(
@@ -117,11 +117,11 @@ impl State {
 
     fn put_key(&mut self, stamp: &mut Stamp, put: KeyPut) -> Result<(), Refusal> {
         let KeyPut { name, id, number, sealed, flags, cas, same_as } = put;
-        let known = self.configs().by_name(&name.folded());
+        let existing = self.configs().by_name(&name.folded());
         let form = Form::default();
-        require_index(cas, known.map_or(0, |config| config.meta.version_index))?;
+        require_index(cas, existing.map_or(0, |config| config.meta.version_index))?;
         self.refuse_old_keys([&sealed].into_iter())?;
-        let before = match known {
+        let before = match existing {
             Some(before) if before.id == id && number >= before.next => before,
             None if number == 1 && self.configs().get(id).is_none() => {
                 stamp.event(Class::Config.into(), EventAction::Create, id, name.shared());

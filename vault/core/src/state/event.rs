@@ -58,11 +58,11 @@ impl Event {
 }
 
 fn changes<const COUNT: usize>(
-    said: [(&'static str, String, String); COUNT],
+    attributes: [(&'static str, String, String); COUNT],
 ) -> Option<Arc<[Change]>> {
-    let changed = said.into_iter().filter(|(_, old, new)| old != new);
+    let changed = attributes.into_iter().filter(|(_, old, new)| old != new);
     let changed: Arc<[Change]> =
-        changed.map(|(what, old, new)| Change { what, old, new }).collect();
+        changed.map(|(attribute, old, new)| Change { what: attribute, old, new }).collect();
     Some(changed).filter(|changed| !changed.is_empty())
 }
 
@@ -81,10 +81,10 @@ pub(crate) fn changes_of_node(before: &Node, after: &Node) -> Option<Arc<[Change
         NodeStatus::Down => "down",
         NodeStatus::Ready => "ready",
     };
-    let both = |word: &dyn Fn(&Node) -> &'static str| (word(before).into(), word(after).into());
-    let (old_role, new_role) = both(&role);
-    let (old_state, new_state) = both(&state);
-    let (old, new) = both(&availability);
+    let old_and_new = |describe: &dyn Fn(&Node) -> &'static str| (describe(before).into(), describe(after).into());
+    let (old_role, new_role) = old_and_new(&role);
+    let (old_state, new_state) = old_and_new(&state);
+    let (old, new) = old_and_new(&availability);
     changes([
         ("role", old_role, new_role),
         ("availability", old, new),

@@ -87,7 +87,7 @@ impl Filters {
     /// Returns sorted, disjoint prefixes that together cover every name that can match. Only a
     /// single `name` filter narrows them.
     pub fn ranges(&self) -> Vec<Folded> {
-        let is_single = self.name_prefixes.iter().filter(|one| one.is_path()).count() == 1;
+        let is_single = self.name_prefixes.iter().filter(|prefix| prefix.is_path()).count() == 1;
         if is_single && self.id_prefixes.is_empty() && self.names.is_empty() {
             return self.name_prefixes.clone();
         }
@@ -96,24 +96,24 @@ impl Filters {
 
     /// Returns whether a secret matches one of the `expires` filters, if there are any.
     pub fn admit_expiry(&self, secret: &Versioned, now: Timestamp) -> bool {
-        self.expires.is_empty() || self.expires.iter().any(|one| one.admits(secret.deadline(), now))
+        self.expires.is_empty() || self.expires.iter().any(|filter| filter.admits(secret.deadline(), now))
     }
 
     /// Returns whether an object matches the ID, name, label and search filters.
     pub fn admit(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
-        let anything =
+        let is_unfiltered =
             self.id_prefixes.is_empty() && self.name_prefixes.is_empty() && self.names.is_empty();
         let by_id = self.id_prefixes.iter().any(|prefix| id.as_str().starts_with(prefix));
         let by_prefix = || self.name_prefixes.iter().any(|prefix| name.starts_with(prefix));
         let by_name = || self.names.contains(name);
-        let has = |(key, value): &(String, Option<String>)| match (labels.as_map().get(key), value)
+        let has_label = |(key, value): &(String, Option<String>)| match (labels.as_map().get(key), value)
         {
-            (Some(found), Some(wanted)) => found == wanted,
-            (found, None) => found.is_some(),
+            (Some(actual), Some(expected)) => actual == expected,
+            (actual, None) => actual.is_some(),
             (None, Some(_)) => false,
         };
-        (anything || by_id || by_prefix() || by_name())
-            && self.labels.iter().all(has)
+        (is_unfiltered || by_id || by_prefix() || by_name())
+            && self.labels.iter().all(has_label)
             && self.finds(name, labels)
     }
 
@@ -141,26 +141,26 @@ fn lowercase(mut text: String) -> String {
 pub struct Pairs(Vec<(String, String)>);
 
 impl Pairs {
-    /// Creates the filters. Returns the first key that is not listed in `known` as an error.
-    pub fn of(pairs: Vec<(String, String)>, known: &[&str]) -> Result<Self, String> {
-        match pairs.iter().find(|(key, _)| !known.contains(&key.as_str())) {
+    /// Creates the filters. Returns the first key that is not listed in `allowed` as an error.
+    pub fn of(pairs: Vec<(String, String)>, allowed: &[&str]) -> Result<Self, String> {
+        match pairs.iter().find(|(key, _)| !allowed.contains(&key.as_str())) {
             Some((key, _)) => Err(key.clone()),
             None => Ok(Self(pairs)),
         }
     }
 
-    /// Returns whether `fits` accepts any of the values given for a key. Also returns true if no
+    /// Returns whether `matches` accepts any of the values given for a key. Also returns true if no
     /// value was given for that key.
-    pub fn admits(&self, key: &str, fits: impl Fn(&str) -> bool) -> bool {
-        let mut values = self.0.iter().filter(|(known, _)| known == key).peekable();
-        values.peek().is_none() || values.any(|(_, value)| fits(value))
+    pub fn admits(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
+        let mut values = self.0.iter().filter(|(filter_key, _)| filter_key == key).peekable();
+        values.peek().is_none() || values.any(|(_, value)| matches(value))
     }
 
     /// Returns whether every label filter, written as `KEY` or `KEY=VALUE`, matches.
     pub fn admits_labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
-        let mut wanted = self.0.iter().filter(|(known, _)| known == key);
-        wanted.all(|(_, label)| match label.split_once('=') {
-            Some((key, value)) => labels.get(key).is_some_and(|known| known == value),
+        let mut filters = self.0.iter().filter(|(filter_key, _)| filter_key == key);
+        filters.all(|(_, label)| match label.split_once('=') {
+            Some((key, value)) => labels.get(key).is_some_and(|actual| actual == value),
             None => labels.contains_key(label),
         })
     }
@@ -181,7 +181,7 @@ mod tests {
     fn every_key_must_match_at_least_one_value() {
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let labels = BTreeMap::from([pair(&("env", "prod")), pair(&("old", ""))]);
-        for (typed, expected) in [
+        for (input, expected) in [
             (&[][..], true),
             (&[("name", "we")], true),
             (&[("name", "x"), ("name", "w")], true),
@@ -190,10 +190,10 @@ mod tests {
             (&[("label", "env=prod"), ("label", "new")], false),
             (&[("label", "env=test")], false),
         ] {
-            let pairs = Pairs::of(typed.iter().map(pair).collect(), &["name", "label"]).unwrap();
-            let fits = pairs.admits("name", |name| "web".starts_with(name))
+            let pairs = Pairs::of(input.iter().map(pair).collect(), &["name", "label"]).unwrap();
+            let is_match = pairs.admits("name", |name| "web".starts_with(name))
                 && pairs.admits_labels("label", &labels);
-            assert_eq!(fits, expected, "{typed:?}");
+            assert_eq!(is_match, expected, "{input:?}");
         }
     }
 
@@ -236,17 +236,17 @@ mod tests {
 
     #[test]
     fn search_size_is_limited() {
-        let of = |text: String| Filters::parse(Class::Config, [("search", &*text)].into_iter());
+        let parse = |text: String| Filters::parse(Class::Config, [("search", &*text)].into_iter());
         for (part, limit) in [("a ", SEARCH_WORDS_MAX), ("a", SEARCH_BYTES_MAX)] {
-            of(part.repeat(limit)).unwrap();
-            assert_eq!(of(part.repeat(limit + 1)), Err(FilterError::Search));
+            parse(part.repeat(limit)).unwrap();
+            assert_eq!(parse(part.repeat(limit + 1)), Err(FilterError::Search));
         }
     }
 
     #[test]
     fn filter_count_is_limited() {
-        let of = |count| Filters::parse(Class::Secret, vec![("name", "a"); count].into_iter());
-        of(FILTERS_MAX).unwrap();
-        assert_eq!(of(FILTERS_MAX + 1), Err(FilterError::TooMany { count: FILTERS_MAX + 1 }));
+        let parse = |count| Filters::parse(Class::Secret, vec![("name", "a"); count].into_iter());
+        parse(FILTERS_MAX).unwrap();
+        assert_eq!(parse(FILTERS_MAX + 1), Err(FilterError::TooMany { count: FILTERS_MAX + 1 }));
     }
 }

@@ -141,21 +141,21 @@ mod tests {
 
     #[test]
     fn only_the_pending_version_can_be_activated() {
-        let on = |nonce| Action::Keys(KeysAction::SetAutolock(Some(key(nonce, 1))));
+        let enable = |nonce| Action::Keys(KeysAction::SetAutolock(Some(key(nonce, 1))));
         let rotate = |nonce| Action::Keys(KeysAction::RotateUnlockKey(key(nonce, 1)));
         let refused = || Outcome::Refused(Refusal::OutOfSequence);
         let mut state = state_after([]);
-        for (what, action, outcome, expected) in [
+        for (case, action, outcome, expected) in [
             ("rotate while off", rotate(9), refused(), [None, None]),
             ("activate while off", activate(0, key(9, 1)), refused(), [None, None]),
-            ("on", on(10), DONE, [None, Some((1, 10))]),
+            ("on", enable(10), DONE, [None, Some((1, 10))]),
             ("off while pending", Action::Keys(KeysAction::SetAutolock(None)), DONE, [None, None]),
-            ("on again", on(30), DONE, [None, Some((3, 30))]),
+            ("on again", enable(30), DONE, [None, Some((3, 30))]),
             ("activate a discarded key", activate(1, key(10, 1)), refused(), [None, Some((3, 30))]),
-            ("retry", on(40), DONE, [None, Some((4, 40))]),
+            ("retry", enable(40), DONE, [None, Some((4, 40))]),
             ("activate a replaced key", activate(3, key(30, 1)), refused(), [None, Some((4, 40))]),
             ("activate", activate(4, key(40, 1)), DONE, [Some((4, 40)), None]),
-            ("on while on", on(9), DONE, [Some((4, 40)), None]),
+            ("on while on", enable(9), DONE, [Some((4, 40)), None]),
             ("rotate", rotate(50), DONE, [Some((4, 40)), Some((5, 50))]),
             ("activate twice", activate(4, key(9, 1)), DONE, [Some((4, 40)), Some((5, 50))]),
             ("activate the rotation", activate(5, key(50, 1)), DONE, [Some((5, 50)), None]),
@@ -164,7 +164,7 @@ mod tests {
             ("off", Action::Keys(KeysAction::SetAutolock(None)), DONE, [None, None]),
             ("activate after off", activate(6, key(60, 1)), refused(), [None, None]),
         ] {
-            assert_eq!((run(&mut state, action), keys(&state)), (outcome, expected), "{what}");
+            assert_eq!((run(&mut state, action), keys(&state)), (outcome, expected), "{case}");
         }
         assert_eq!(state.lock_version(), 7);
     }
@@ -197,10 +197,10 @@ mod tests {
         {
             assert_eq!(run(&mut state, action), Outcome::Refused(Refusal::OldKey));
         }
-        let left = state.sealed_before(Epoch(2));
+        let remaining = state.sealed_before(Epoch(2));
         run(&mut state, reseal(Kind::PendingUnlockKey, key(20, 2)));
         assert_eq!(keys(&state), [Some((1, 1)), Some((2, 20))]);
-        assert_eq!(state.sealed_before(Epoch(2)).saturating_add(1), left);
+        assert_eq!(state.sealed_before(Epoch(2)).saturating_add(1), remaining);
         run(&mut state, activate(2, key(21, 2)));
         // This reseal was prepared before the activation, so it must not overwrite the new key.
         run(&mut state, reseal(Kind::UnlockKey, key(10, 2)));

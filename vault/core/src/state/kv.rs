@@ -38,18 +38,18 @@ impl State {
     /// `SecretAction`, but the first one identifies the secret by name, so that a denial is never
     /// reported as "not found".
     pub(super) fn needs_of_kv(&self, action: &KvAction) -> Vec<RequiredRight> {
-        let (verb, key, further) = match action {
+        let (verb, key, extra) = match action {
             KvAction::Put(put) => {
                 let ids = [put.key.id].into_iter();
-                let mut further = self.needs_to_switch(Class::Secret, ids);
-                if put.origin.is_some_and(|one| one.is_destroyed || one.deleted_at.is_some()) {
-                    further.push(RequiredRight::new(
+                let mut extra = self.needs_to_switch(Class::Secret, ids);
+                if put.origin.is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some()) {
+                    extra.push(RequiredRight::new(
                         Verb::Remove,
                         Kind::Secret,
                         put.key.name.shared(),
                     ));
                 }
-                (Verb::Write, &put.key, further)
+                (Verb::Write, &put.key, extra)
             }
             KvAction::Configure(key, _, labels) => {
                 (Verb::Write, key, self.needs_to_update(Class::Secret, key.id, labels.is_some()))
@@ -60,10 +60,10 @@ impl State {
             KvAction::ConfigureMount(change) => return vec![change.name.right(Verb::Write)],
             KvAction::Unmount(name, _) => return vec![name.right(Verb::Remove)],
         };
-        let own = RequiredRight::new(verb, Kind::Secret, key.name.shared());
-        [own]
+        let secret_right = RequiredRight::new(verb, Kind::Secret, key.name.shared());
+        [secret_right]
             .into_iter()
-            .chain(further.into_iter().filter(|need| need.id != Some(key.id)))
+            .chain(extra.into_iter().filter(|need| need.id != Some(key.id)))
             .collect()
     }
 
@@ -72,7 +72,7 @@ impl State {
         let (key, bytes) = match action {
             KvAction::Put(put) => (&put.key, version_bytes(&put.sealed, &put.form)),
             KvAction::Configure(key, _, labels) => {
-                let old = self.secrets().get(key.id).map_or(0, |one| one.labels.memory_bytes());
+                let old = self.secrets().get(key.id).map_or(0, |secret| secret.labels.memory_bytes());
                 (key, labels.as_ref().map_or(0, Labels::memory_bytes).saturating_sub(old))
             }
             KvAction::Mark(..)
@@ -88,8 +88,8 @@ impl State {
     /// versions.
     fn secret_at(&self, stamp: &Stamp, key: &Key) -> Result<Versioned, Refusal> {
         match (self.secrets().by_name(&key.name.folded()), key.seen) {
-            (Some(one), Some(seen)) if (one.id, one.meta.version_index) == (key.id, seen) => {
-                Ok(Versioned::clone(one))
+            (Some(secret), Some(seen_index)) if (secret.id, secret.meta.version_index) == (key.id, seen_index) => {
+                Ok(Versioned::clone(secret))
             }
             (None, None) if self.secrets().get(key.id).is_none() => {
                 Ok(Versioned::empty(key.id, stamp.meta(), key.name.clone()))

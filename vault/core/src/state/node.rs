@@ -26,18 +26,18 @@ impl State {
     /// request, so the node keeps its ID and the token's use count does not increase.
     pub(super) fn admit_node(&mut self, stamp: &mut Stamp, node: Node) -> Result<Outcome, Refusal> {
         let id = node.id;
-        if let Some(known) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
-            let is_same = (known.role, known.token) == (node.role, node.token);
-            let known = known.id.object();
+        if let Some(existing) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
+            let is_same = (existing.role, existing.token) == (node.role, node.token);
+            let existing_id = existing.id.object();
             return if is_same {
-                Ok(Outcome::Created(vec![known]))
+                Ok(Outcome::Created(vec![existing_id]))
             } else {
                 Err(Refusal::KeyTaken)
             };
         }
         let token = node.token.and_then(|token| self.tokens.get(token));
-        if let Some(again) = token.and_then(|token| token.returning) {
-            return self.readmit_node(stamp, again, node);
+        if let Some(returning_id) = token.and_then(|token| token.returning) {
+            return self.readmit_node(stamp, returning_id, node);
         }
         if self.nodes.contains(&id) || self.removed.contains_key(&id) {
             return Err(Refusal::NameTaken { kind: ObjectKind::Node, name: id.to_string() });
@@ -142,8 +142,8 @@ impl State {
     /// Records that the whole cluster has just come back from being powered off. This is assumed
     /// when a manager renews an expired certificate even though no leader has marked it as down or
     /// recorded its status since the certificate expired.
-    fn detect_cluster_downtime(&mut self, at: Timestamp, node: &Node) {
-        let now_secs = at.secs();
+    fn detect_cluster_downtime(&mut self, now: Timestamp, node: &Node) {
+        let now_secs = now.secs();
         let last_secs = node.certificate_expiry_secs.max(node.trust.rejoin_deadline_secs);
         let Some(cluster) = self.cluster.as_mut() else { return };
         let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
@@ -162,7 +162,7 @@ impl State {
         stamp: &mut Stamp,
         id: NodeId,
         issued: Issued,
-        proven: Option<KeyPin>,
+        proven_key: Option<KeyPin>,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
         if node.role != issued.role {
@@ -172,10 +172,10 @@ impl State {
             return Err(Refusal::KeyTaken);
         }
         self.refuse_signer(issued.issuer)?;
-        let mut pins = match proven {
-            Some(proven) if !node.accepts_key(proven) => return Err(Refusal::KeyRetired { id }),
+        let mut pins = match proven_key {
+            Some(proven_key) if !node.accepts_key(proven_key) => return Err(Refusal::KeyRetired { id }),
             // Keep the key in use, and drop any key that was certified earlier but never used.
-            Some(proven) => vec![proven],
+            Some(proven_key) => vec![proven_key],
             // Older log entries do not record which key was used.
             None => node.pins.clone(),
         };
@@ -195,10 +195,10 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Returns whether the key that a node authenticated with (`proven`) is its newest key, and the
+    /// Returns whether the key that a node authenticated with (`proven_key`) is its newest key, and the
     /// node still has older keys that can now be retired.
-    pub fn has_former_keys(&self, id: NodeId, proven: KeyPin) -> bool {
-        let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven);
+    pub fn has_former_keys(&self, id: NodeId, proven_key: KeyPin) -> bool {
+        let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven_key);
         self.node(id).is_some_and(is_newest)
     }
 
@@ -206,15 +206,15 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        proven: KeyPin,
+        proven_key: KeyPin,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
         // Check that the key is still the newest, because another renewal may have been applied
         // first.
-        if node.pins.last() == Some(&proven) {
+        if node.pins.last() == Some(&proven_key) {
             // Keep the version index, so that a certificate renewal does not make an operator's
             // update fail.
-            self.put_node(stamp, Node { pins: vec![proven], ..node });
+            self.put_node(stamp, Node { pins: vec![proven_key], ..node });
             self.workload_index = stamp.index;
         }
         Ok(Outcome::Done)
@@ -224,20 +224,20 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        place: ManagerDescription,
+        description: ManagerDescription,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        let ManagerDescription { addr, hostname, engine_version, level, machine } = place;
-        let is_whole = machine.is_some();
+        let ManagerDescription { addr, hostname, engine_version, level, machine } = description;
+        let is_complete = machine.is_some();
         let machine = machine.unwrap_or_else(|| node.machine.clone());
         let confirmed = confirmed_before(&node, &hostname, &machine);
-        let placed = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
-        if is_whole {
+        let updated = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
+        if is_complete {
             // Keep the version index, so that a manager's restart does not make an operator's
             // update fail.
-            self.put_node(stamp, placed);
+            self.put_node(stamp, updated);
         } else {
-            self.change_node(stamp, placed);
+            self.change_node(stamp, updated);
         }
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
@@ -249,14 +249,14 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        said: WorkerDescription,
+        description: WorkerDescription,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        let is_known = node.status == NodeStatus::Ready && said.matches_record(&node);
-        if node.role == Role::Manager || is_known {
+        let is_unchanged = node.status == NodeStatus::Ready && description.matches_record(&node);
+        if node.role == Role::Manager || is_unchanged {
             return Ok(Outcome::Done);
         }
-        let WorkerDescription { hostname, engine_version, level, machine } = said;
+        let WorkerDescription { hostname, engine_version, level, machine } = description;
         let confirmed = confirmed_before(&node, &hostname, &machine);
         let status = NodeStatus::Ready;
         // Keep the version index, so that a node connecting does not make an operator's update
@@ -273,10 +273,10 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        known: ConfirmedAttributes,
+        attributes: ConfirmedAttributes,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        self.change_node(stamp, Node { confirmed: Some(known), ..node });
+        self.change_node(stamp, Node { confirmed: Some(attributes), ..node });
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
@@ -326,15 +326,15 @@ impl State {
     /// Deletes the records of removed nodes whose certificates expired long ago. Most calls find
     /// nothing to delete.
     fn forget_removed(&mut self, now_secs: u64) {
-        let is_over = |end: u64| end.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
-        let over = self.removed.iter().filter(|(_, end)| is_over(**end));
-        for id in over.map(|(id, _)| *id).collect::<Vec<_>>() {
+        let is_stale = |expiry_secs: u64| expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
+        let stale = self.removed.iter().filter(|(_, expiry_secs)| is_stale(**expiry_secs));
+        for id in stale.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.removed.remove(&id);
         }
     }
 
-    pub(super) fn force_new_cluster(&mut self, stamp: &mut Stamp, left: NodeId) -> Outcome {
-        let others: Vec<_> = self.managers().filter(|node| node.id != left).cloned().collect();
+    pub(super) fn force_new_cluster(&mut self, stamp: &mut Stamp, survivor_id: NodeId) -> Outcome {
+        let others: Vec<_> = self.managers().filter(|node| node.id != survivor_id).cloned().collect();
         for other in others {
             self.revoke_certificates(stamp.at, other.id, Some(Role::Manager));
             let fenced = Node {
@@ -347,10 +347,10 @@ impl State {
             };
             self.change_node(stamp, fenced);
         }
-        if let Ok(own) = self.node_or_refuse(left) {
+        if let Ok(survivor) = self.node_or_refuse(survivor_id) {
             // Reset the node's Raft membership state, which cancels any pending demotion. The
             // caller then registers a new peer key.
-            self.nodes.insert(Node { seat: Seat::default(), ..own });
+            self.nodes.insert(Node { seat: Seat::default(), ..survivor });
         }
         self.lose_manager(stamp.index);
         self.tokens.revoke_known(stamp.at, Some(Role::Manager));
@@ -410,9 +410,9 @@ impl State {
         self.nodes.values().filter(|node| node.role == Role::Manager)
     }
 
-    /// Returns the manager that has this address, ignoring the node `besides`.
-    pub fn manager_at(&self, besides: NodeId, addr: &str) -> Option<NodeId> {
-        let mut others = self.managers().filter(|node| node.id != besides);
+    /// Returns the manager that has this address, ignoring the node `excluded`.
+    pub fn manager_at(&self, excluded: NodeId, addr: &str) -> Option<NodeId> {
+        let mut others = self.managers().filter(|node| node.id != excluded);
         others.find(|node| node.addr == addr).map(|node| node.id)
     }
 
@@ -423,25 +423,25 @@ impl State {
         if let Some(node) = NodeId::parse(reference).ok().and_then(|id| self.nodes.get(&id)) {
             return Ok(node);
         }
-        let fits = |node: &&Arc<Node>| {
-            let is_meant = node.hostname == reference || node.id.as_str().starts_with(reference);
-            is_meant && !reference.is_empty()
+        let is_match = |node: &&Arc<Node>| {
+            let matches = node.hostname == reference || node.id.as_str().starts_with(reference);
+            matches && !reference.is_empty()
         };
-        let found: Vec<_> = self.nodes.values().filter(fits).take(NODES_NAMED_MAX).collect();
+        let candidates: Vec<_> = self.nodes.values().filter(is_match).take(NODES_NAMED_MAX).collect();
         let reference = reference.to_owned();
-        match found.as_slice() {
+        match candidates.as_slice() {
             [] => Err(Refusal::NotFound { kind: ObjectKind::Node, reference }),
             [node] => Ok(node),
             several => {
-                let named = several.iter().map(|node| format!("{} ({})", node.id, node.hostname));
-                Err(Refusal::AmbiguousNode { reference, nodes: named.collect() })
+                let names = several.iter().map(|node| format!("{} ({})", node.id, node.hostname));
+                Err(Refusal::AmbiguousNode { reference, nodes: names.collect() })
             }
         }
     }
 
     pub(super) fn node_or_refuse(&self, id: NodeId) -> Result<Node, Refusal> {
-        let found = self.nodes.get(&id).map(|node| Node::clone(node));
-        found.ok_or_else(|| not_found(ObjectKind::Node, id.object()))
+        let node = self.nodes.get(&id).map(|node| Node::clone(node));
+        node.ok_or_else(|| not_found(ObjectKind::Node, id.object()))
     }
 
     pub(super) fn change_node(&mut self, stamp: &mut Stamp, mut node: Node) {
@@ -470,6 +470,6 @@ impl State {
 /// reporting the same hostname and labels.
 fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<ConfirmedAttributes> {
     let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
-    let stays = is_same || node.hostname.is_empty();
-    node.confirmed.clone().or_else(|| (!stays).then(|| node.reported()))
+    let is_trusted = is_same || node.hostname.is_empty();
+    node.confirmed.clone().or_else(|| (!is_trusted).then(|| node.reported()))
 }

@@ -73,12 +73,12 @@ impl State {
     }
 
     /// Returns the epochs whose data keys must be kept, given the epochs for which keys exist
-    /// (`made`). Epochs newer than the current one are left out, except for the target epoch of a
+    /// (`available`). Epochs newer than the current one are left out, except for the target epoch of a
     /// key rotation that is in progress.
-    pub fn epochs_kept(&self, made: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
-        let is_next = self.wanted_epoch != self.oldest_epoch;
-        let next = is_next.then_some(self.wanted_epoch);
-        made.filter(|epoch| *epoch <= self.epoch).chain(next).collect()
+    pub fn epochs_kept(&self, available: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
+        let is_rotating = self.wanted_epoch != self.oldest_epoch;
+        let next = is_rotating.then_some(self.wanted_epoch);
+        available.filter(|epoch| *epoch <= self.epoch).chain(next).collect()
     }
 
     /// Returns the actions that the leader still has to perform.
@@ -161,11 +161,11 @@ impl State {
 
     /// Counts the values sealed under older epochs, which a rotation still has to re-encrypt.
     pub fn sealed_before(&self, epoch: Epoch) -> u64 {
-        let own = self.own_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
-        let own = u64::try_from(own).unwrap_or(u64::MAX);
+        let internal = self.own_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
+        let internal = u64::try_from(internal).unwrap_or(u64::MAX);
         let values =
             self.secrets.sealed_before(epoch).saturating_add(self.configs.sealed_before(epoch));
-        own.saturating_add(values).saturating_add(self.trash.sealed_before(epoch))
+        internal.saturating_add(values).saturating_add(self.trash.sealed_before(epoch))
     }
 
     pub(super) fn values(&self, class: Class) -> &Values {

@@ -121,11 +121,11 @@ impl Values {
         self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
         for version in &before.versions {
             let epoch = version.sealed.epoch.0;
-            let left = self.by_epoch.get(&epoch).map_or(0, |count| count.saturating_sub(1));
-            if left == 0 {
+            let remaining = self.by_epoch.get(&epoch).map_or(0, |count| count.saturating_sub(1));
+            if remaining == 0 {
                 self.by_epoch.remove(&epoch)
             } else {
-                self.by_epoch.insert(epoch, left)
+                self.by_epoch.insert(epoch, remaining)
             };
         }
     }
@@ -182,10 +182,10 @@ impl State {
         // Validate everything before making any change, so that the command is atomic.
         let values = self.values(class);
         let mut names = BTreeSet::new();
-        let mut taken = BTreeSet::new();
+        let mut seen_ids = BTreeSet::new();
         for object in &objects {
             // Reject duplicate IDs. IDs are random, but a duplicate would overwrite another object.
-            if values.table.get(object.id).is_some() || !taken.insert(object.id) {
+            if values.table.get(object.id).is_some() || !seen_ids.insert(object.id) {
                 return Err(Refusal::OutOfSequence);
             }
             refuse_object_template(object.is_template, &object.form)?;
@@ -373,7 +373,7 @@ impl State {
         let values = self.values(class);
         named_once(values, ids.iter().copied())?;
         let mut changed = Vec::new();
-        let mut done = Vec::new();
+        let mut steps = Vec::new();
         for id in ids {
             let mut object = Versioned::clone(values.get(id)?);
             object.refuse_during_round()?;
@@ -388,40 +388,40 @@ impl State {
                 object.next = step.to.saturating_add(1);
             }
             changed.push(object);
-            done.push(step);
+            steps.push(step);
         }
         self.put(stamp, class, changed);
-        Ok(Outcome::RolledBack(done))
+        Ok(Outcome::RolledBack(steps))
     }
 
     pub(super) fn destroy_version(
         &mut self,
         stamp: &mut Stamp,
         class: Class,
-        one: DestroyVersion,
+        request: DestroyVersion,
     ) -> Result<Outcome, Refusal> {
-        let DestroyVersion { id, number, is_forced } = one;
+        let DestroyVersion { id, number, is_forced } = request;
         let mut object = Versioned::clone(self.values(class).get(id)?);
         if object.version(number).is_none() {
             return Err(no_version(class, &object, &VersionRef::Number(number)));
         }
-        let needs_it = |grant: &Grant| {
+        let needs_version = |grant: &Grant| {
             !grant.is_standby()
-                && object.resolve(&grant.version).is_some_and(|one| one.number == number)
+                && object.resolve(&grant.version).is_some_and(|version| version.number == number)
         };
-        let needed = if object.current() == number {
+        let reason = if object.current() == number {
             Some("the current version: activate another version first".to_owned())
-        } else if object.canary > 0 && object.pending().is_some_and(|one| one.number == number) {
+        } else if object.canary > 0 && object.pending().is_some_and(|version| version.number == number) {
             Some("being tested by a canary: roll back to abort the canary first".to_owned())
-        } else if self.grants_of(id).any(needs_it) {
+        } else if self.grants_of(id).any(needs_version) {
             Some("granted to a service by number or label".to_owned())
         } else {
             None
         };
-        if let Some(why) = needed {
+        if let Some(reason) = reason {
             let kind = class.into();
             let name = object.name;
-            return Err(Refusal::VersionNeeded { kind, name, number, why });
+            return Err(Refusal::VersionNeeded { kind, name, number, why: reason });
         }
         if !is_forced {
             self.refuse_held(class, &object, number)?;
@@ -517,21 +517,21 @@ impl State {
     /// former leader may send values sealed under a key that it generated and that no other manager
     /// has.
     pub(super) fn reseal_all(&mut self, resealed: Vec<Resealed>) {
-        let in_use = self.epoch;
-        for one in resealed.into_iter().filter(|one| one.sealed.epoch == in_use) {
-            self.reseal(one);
+        let current_epoch = self.epoch;
+        for value in resealed.into_iter().filter(|value| value.sealed.epoch == current_epoch) {
+            self.reseal(value);
         }
     }
 
     /// Stores a re-encrypted value. Skips it if the value has since been changed or removed, or
     /// already uses a key at least as new.
     fn reseal(&mut self, resealed: Resealed) {
-        let Resealed { what, sealed } = resealed;
-        match what {
+        let Resealed { what: location, sealed } = resealed;
+        match location {
             SealedAt::Own(_) | SealedAt::Root(_) => {
                 let Some(cluster) = &self.cluster else { return };
                 let mut cluster = Cluster::clone(cluster);
-                let own = match what {
+                let stored = match location {
                     // Look up the key by generation. The root CA may have been rotated in the
                     // meantime, and the new root's key must not be overwritten.
                     SealedAt::Root(generation) => cluster.root_key_mut(generation),
@@ -540,8 +540,8 @@ impl State {
                     | SealedAt::Workload(_) => None,
                     SealedAt::Own(kind) => cluster.sealed_mut(kind),
                 };
-                if let Some(own) = own.filter(|own| own.epoch < sealed.epoch) {
-                    *own = sealed;
+                if let Some(stored) = stored.filter(|stored| stored.epoch < sealed.epoch) {
+                    *stored = sealed;
                     self.cluster = Some(Arc::new(cluster));
                 }
             }
@@ -557,7 +557,7 @@ impl State {
                 };
                 let mut object = Versioned::clone(object);
                 let version = object.versions.iter_mut().find(|version| version.number == number);
-                if let Some(version) = version.filter(|v| v.sealed.epoch < sealed.epoch) {
+                if let Some(version) = version.filter(|version| version.sealed.epoch < sealed.epoch) {
                     version.sealed = sealed;
                     self.values_mut(class).insert(object);
                 }

@@ -56,12 +56,12 @@ impl State {
             return Err(Refusal::NoRename { name: service.spec.name.to_string() });
         }
         let before = Arc::new(service.spec.clone());
-        let older = service.previous.clone();
+        let old_previous = service.previous.clone();
         let changed = self.changed(stamp, service, *spec, Cause::Spec, String::new())?;
         // Repeating an update must not overwrite the rollback target.
-        let is_said_again = changed.spec == *before;
-        let (previous, changed_by) = if is_said_again {
-            (older, changed.changed_by.clone())
+        let is_unchanged = changed.spec == *before;
+        let (previous, changed_by) = if is_unchanged {
+            (old_previous, changed.changed_by.clone())
         } else {
             (Some(before), stamp.author.clone())
         };
@@ -83,13 +83,13 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let service = self.service_at_version(id, expected)?;
         let name = service.spec.name.to_string();
-        let back = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
+        let previous_spec = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
         let previous = Some(Arc::new(service.spec.clone()));
         let changed_by = stamp.author.clone();
         let changed = self.changed(
             stamp,
             service,
-            ServiceSpec::clone(&back),
+            ServiceSpec::clone(&previous_spec),
             Cause::Rollback,
             "manually requested rollback".to_owned(),
         )?;
@@ -135,31 +135,31 @@ impl State {
             self.require_certifiable(&spec)?;
         }
         let spec = self.resolve_grants(spec)?;
-        let mut known = service.former.clone();
-        known.insert(service.spec_index, Arc::clone(&service.spec.task));
-        let same = known.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
-        let spec_index = same.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
+        let mut specs = service.former.clone();
+        specs.insert(service.spec_index, Arc::clone(&service.spec.task));
+        let matching_index = specs.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
+        let spec_index = matching_index.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
         let running = || {
             let tasks = self.tasks.of_service(service.id);
             tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.spec_index)
         };
         let used: BTreeSet<u64> = running().collect();
-        let back = service.spec_index;
-        known.retain(|index, _| *index != spec_index && (*index == back || used.contains(index)));
-        while known.len() > FORMER_SPECS_MAX {
-            known.pop_first();
+        let current_index = service.spec_index;
+        specs.retain(|index, _| *index != spec_index && (*index == current_index || used.contains(index)));
+        while specs.len() > FORMER_SPECS_MAX {
+            specs.pop_first();
         }
-        let is_new = spec_index != back || cause == Cause::Rollback;
-        let is_old = used.iter().any(|index| *index != spec_index);
+        let is_new = spec_index != current_index || cause == Cause::Rollback;
+        let has_outdated = used.iter().any(|index| *index != spec_index);
         let update = match service.update {
             _ if spec.is_job() => None,
             // An update is still in progress, and the task spec has not changed.
             Some(update) if !is_new && update.is_in_progress() => Some(update),
-            _ if is_new || is_old => Some(Update::started(stamp.index, stamp.at, cause, message)),
+            _ if is_new || has_outdated => Some(Update::started(stamp.index, stamp.at, cause, message)),
             // No task needs replacing, so the status of the last finished update still applies.
             update => update.filter(|update| update.progress == Progress::Done),
         };
-        Ok(Service { spec, spec_index, former: known, update, ..service })
+        Ok(Service { spec, spec_index, former: specs, update, ..service })
     }
 
     /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
@@ -180,20 +180,20 @@ impl State {
             _ => {}
         }
         let mut numbers = BTreeMap::new();
-        for (at, grant) in spec.task.grants.iter().enumerate() {
+        for (index, grant) in spec.task.grants.iter().enumerate() {
             let Some(object) = self.granted_object(grant) else { continue };
             let version = object.resolve(&grant.version);
             let version = version.ok_or_else(|| no_version(grant.class, object, &grant.version))?;
             require_servable(grant, object)?;
-            numbers.insert(at, (object.as_ref(), version.number));
+            numbers.insert(index, (object.as_ref(), version.number));
         }
         self.refuse_any_deleted(numbers.values().copied(), self.clock)?;
         if spec.task.follow != Follow::Pinned {
             return Ok(spec);
         }
-        let pinned = spec.task.grants.iter().enumerate().map(|(at, grant)| {
+        let pinned = spec.task.grants.iter().enumerate().map(|(index, grant)| {
             // Registry credentials are never pinned, because an old version may no longer work.
-            let number = numbers.get(&at).copied().filter(|_| grant.is_file());
+            let number = numbers.get(&index).copied().filter(|_| grant.is_file());
             let number = number.map(|(_, number)| VersionRef::Number(number));
             Grant { version: number.unwrap_or_else(|| grant.version.clone()), ..grant.clone() }
         });
@@ -263,8 +263,8 @@ impl State {
         let registries = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
         for grant in registries {
             let object = self.granted_object(grant);
-            let of = object.and_then(|object| object.labels.as_map().get(REGISTRY_AUTH_OF));
-            if of.is_some_and(|of| *of == name) {
+            let owner = object.and_then(|object| object.labels.as_map().get(REGISTRY_AUTH_OF));
+            if owner.is_some_and(|owner| *owner == name) {
                 self.remove_secret(stamp, grant.class, grant.object).ok();
             }
         }
@@ -290,9 +290,9 @@ impl State {
         stamp: &mut Stamp,
         id: ServiceId,
         since: u64,
-        turn: UpdateTransition,
+        transition: UpdateTransition,
     ) {
-        let Some(service) = self.services.get(id.object()).map(|one| Service::clone(one)) else {
+        let Some(service) = self.services.get(id.object()).map(|service| Service::clone(service)) else {
             return;
         };
         if service.update.as_ref().map_or(0, |update| update.since) != since {
@@ -300,7 +300,7 @@ impl State {
         }
         // Keep the version index except on a rollback, so that replacing tasks does not make an
         // operator's update fail.
-        let turned = match (turn, service.update.clone()) {
+        let updated = match (transition, service.update.clone()) {
             (UpdateTransition::Begin, _) => {
                 let message = "secrets, configs or eligible nodes changed".to_owned();
                 let update = Some(Update::started(stamp.index, stamp.at, Cause::Values, message));
@@ -324,7 +324,7 @@ impl State {
                 None,
             ) => return,
         };
-        self.put_service(stamp, EventAction::Update, turned);
+        self.put_service(stamp, EventAction::Update, updated);
     }
 
     /// Returns the subject that last changed a service, if that subject is not allowed to use a
@@ -332,17 +332,17 @@ impl State {
     fn author_without_right(
         &self,
         service: &Service,
-        back: &ServiceSpec,
+        previous_spec: &ServiceSpec,
         now: Timestamp,
     ) -> Option<SubjectName> {
         let author = service.changed_by.clone()?;
         let rights = self.policy.rights_of_subject(&author, now);
-        let has: BTreeSet<_> = service.spec.task.grants.iter().map(|grant| grant.object).collect();
-        let mut regained = back.task.grants.iter().filter(|grant| !has.contains(&grant.object));
+        let granted: BTreeSet<_> = service.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let mut regained = previous_spec.task.grants.iter().filter(|grant| !granted.contains(&grant.object));
         let lacks_value =
             regained.any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()));
-        let lacks_profile = back.task.certificates != service.spec.task.certificates
-            && on_certificates(back).any(|need| rights.require(&need).is_err());
+        let lacks_profile = previous_spec.task.certificates != service.spec.task.certificates
+            && on_certificates(previous_spec).any(|need| rights.require(&need).is_err());
         (lacks_value || lacks_profile).then_some(author)
     }
 
@@ -355,23 +355,23 @@ impl State {
         update: Update,
         task: TaskId,
     ) -> Service {
-        let Some(back) = service.previous.clone() else {
+        let Some(previous_spec) = service.previous.clone() else {
             return paused(stamp, service, update, task, "");
         };
-        if only_removes_secrets(&back.task, &service.spec.task) {
-            let why = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
-            return paused(stamp, service, update, task, why);
+        if only_removes_secrets(&previous_spec.task, &service.spec.task) {
+            let reason = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
+            return paused(stamp, service, update, task, reason);
         }
-        if let Some(author) = self.author_without_right(&service, &back, stamp.at) {
-            let why = format!(
+        if let Some(author) = self.author_without_right(&service, &previous_spec, stamp.at) {
+            let reason = format!(
                 "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
             );
-            return paused(stamp, service, update, task, &why);
+            return paused(stamp, service, update, task, &reason);
         }
         match self.changed(
             stamp,
             service.clone(),
-            ServiceSpec::clone(&back),
+            ServiceSpec::clone(&previous_spec),
             Cause::Rollback,
             failure_message(update.word(), "rolled back", task),
         ) {
@@ -382,8 +382,8 @@ impl State {
                 Service { meta, previous: None, ..changed }
             }
             Err(refusal) => {
-                let why = format!("; it cannot be rolled back: {refusal}");
-                paused(stamp, service, update, task, &why)
+                let reason = format!("; it cannot be rolled back: {refusal}");
+                paused(stamp, service, update, task, &reason)
             }
         }
     }
@@ -393,9 +393,9 @@ impl State {
 /// regain them simply by failing and triggering a rollback.
 fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
     let secrets = |spec: &TaskSpec| -> BTreeSet<_> {
-        let secrets = spec.grants.iter().filter(|one| one.class.is_secret());
-        let certificates = spec.certificates.iter().map(|one| (one.digest(), None));
-        secrets.map(|one| (one.object, one.field.clone())).chain(certificates).collect()
+        let secrets = spec.grants.iter().filter(|grant| grant.class.is_secret());
+        let certificates = spec.certificates.iter().map(|certificate| (certificate.digest(), None));
+        secrets.map(|grant| (grant.object, grant.field.clone())).chain(certificates).collect()
     };
     let covers = |wide: &TaskSpec, narrow: &TaskSpec| {
         let wide = secrets(wide);
@@ -404,15 +404,15 @@ fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
     covers(before, after) && !covers(after, before)
 }
 
-fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, why: &str) -> Service {
-    let message = failure_message(update.word(), "paused", task) + why;
+fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, reason: &str) -> Service {
+    let message = failure_message(update.word(), "paused", task) + reason;
     let update = Some(ended(update, stamp, Progress::Paused, message));
     Service { update, ..service }
 }
 
 /// Formats a failure message in Swarm's wording.
-fn failure_message(what: &str, became: &str, task: TaskId) -> String {
-    format!("{what} {became} due to failure or early termination of task {task}")
+fn failure_message(operation: &str, outcome: &str, task: TaskId) -> String {
+    format!("{operation} {outcome} due to failure or early termination of task {task}")
 }
 
 fn ended(update: Update, stamp: &Stamp, progress: Progress, message: String) -> Update {

@@ -53,7 +53,7 @@ fn step() -> impl Strategy<Value = SimCommand> {
         (object.clone(), any::<bool>()).prop_map(|(n, purges)| SimCommand::Trash(n, purges)),
         (object.clone(), 0..8_u8).prop_map(|(n, name)| SimCommand::Rename(n, name)),
         (prop::collection::vec(object.clone(), 1..3), 0..3_u8, any::<bool>())
-            .prop_map(|(ids, off, activate)| SimCommand::Rotate(ids, off, activate)),
+            .prop_map(|(ids, offset, activate)| SimCommand::Rotate(ids, offset, activate)),
         (object.clone(), 1..9_u8).prop_map(|(n, version)| SimCommand::Activate(n, version)),
         object.clone().prop_map(SimCommand::Rollback),
         (object.clone(), 1..9_u8, any::<bool>())
@@ -88,10 +88,10 @@ fn task(n: u8) -> TaskId {
     TaskId::from_entropy(entropy(150 + n))
 }
 
-fn report(n: u8, state: TaskState, held: Option<Vec<HeldVersion>>, seen: u64) -> Action {
+fn report(n: u8, state: TaskState, held: Option<Vec<HeldVersion>>, seen_index: u64) -> Action {
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
-    let report = TaskReport { task: task(n), status, held, seen };
+    let report = TaskReport { task: task(n), status, held, seen: seen_index };
     Action::Service(ServiceAction::ReportTasks(NodeId::from_entropy(entropy(2)), vec![report]))
 }
 
@@ -99,11 +99,11 @@ fn action(state: &State, step: &SimCommand) -> Action {
     let class = Class::Secret;
     let next = |n: u8| state.secrets().get(id(n)).map_or(1, |secret| secret.next);
     match step {
-        SimCommand::Create(n, called) => {
+        SimCommand::Create(n, name_index) => {
             let labels = Labels::default();
             let limit = VersionLimit::parse(2).unwrap();
             let id = id(*n);
-            let name = name(*called);
+            let name = name(*name_index);
             let sealed = sealed(*n, 1);
             let secret = NewObject {
                 id,
@@ -127,17 +127,17 @@ fn action(state: &State, step: &SimCommand) -> Action {
                 step,
             }))
         }
-        SimCommand::Rename(n, called) => {
-            Action::Secret(SecretAction::Rename(id(*n), name(*called)))
+        SimCommand::Rename(n, name_index) => {
+            Action::Secret(SecretAction::Rename(id(*n), name(*name_index)))
         }
-        SimCommand::Rotate(ids, off, activate) => {
+        SimCommand::Rotate(ids, offset, activate) => {
             let version = |n: &u8| {
                 // Sometimes use the wrong version number.
-                let number = next(*n).saturating_add(u32::from(*off / 2));
+                let number = next(*n).saturating_add(u32::from(*offset / 2));
                 let id = id(*n);
                 let sealed = sealed(*n, 1);
                 let activate = *activate;
-                let canary = *off % 2;
+                let canary = *offset % 2;
                 NewVersion {
                     id,
                     number,
@@ -182,7 +182,7 @@ fn action(state: &State, step: &SimCommand) -> Action {
             })]))
         }
         SimCommand::Hold(n, secret, newest) => {
-            let versions = state.secrets().get(id(*secret)).map_or(&[][..], |one| &one.versions);
+            let versions = state.secrets().get(id(*secret)).map_or(&[][..], |secret| &secret.versions);
             let mut numbers = versions.iter().map(|version| version.number);
             let version = if *newest { numbers.next_back() } else { numbers.next() };
             let held = version.map(|version| HeldVersion::new(id(*secret), version));
@@ -204,16 +204,16 @@ fn action(state: &State, step: &SimCommand) -> Action {
         }
         SimCommand::Reseal(n, epoch) => {
             let current = state.secrets().get(id(*n)).map_or(1, |secret| secret.current());
-            let what = SealedAt::Version(class, id(*n), current);
-            Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: sealed(*n, *epoch) }]))
+            let location = SealedAt::Version(class, id(*n), current);
+            Action::Keys(KeysAction::Reseal(vec![Resealed { what: location, sealed: sealed(*n, *epoch) }]))
         }
         SimCommand::CreateService(n, secret, pin) => {
-            let called =
-                state.secrets().get(id(*secret)).map_or_else(|| name(0), |s| s.name.clone());
+            let secret_name =
+                state.secrets().get(id(*secret)).map_or_else(|| name(0), |secret| secret.name.clone());
             let version = pin.map_or(VersionRef::Label(VersionLabel::current()), |number| {
                 VersionRef::Number(number.into())
             });
-            let grants = vec![Grant { version, ..grant(id(*secret), called.as_str(), "x") }];
+            let grants = vec![Grant { version, ..grant(id(*secret), secret_name.as_str(), "x") }];
             let spec = granting(&format!("service-{n}"), grants);
             Action::Service(ServiceAction::Create(
                 ServiceId::from_entropy(entropy(100 + n)),
@@ -257,7 +257,7 @@ fn invariant_every_grant_names_a_secret_and_a_version(state: &State) {
 fn invariant_names_are_found_whatever_their_case(state: &State) {
     for secret in state.secrets().iter() {
         let upper = Folded::of(&secret.name.as_str().to_uppercase());
-        assert_eq!(state.secrets().by_name(&upper).map(|found| found.id), Some(secret.id));
+        assert_eq!(state.secrets().by_name(&upper).map(|secret| secret.id), Some(secret.id));
     }
 }
 
@@ -275,12 +275,12 @@ fn invariant_holder_counts_match_tasks(state: &State) {
         let holders: Vec<_> = state.holders(secret.id).collect();
         for Holder { version, service, tasks } in &holders {
             let held = HeldVersion::new(secret.id, *version);
-            let found = state.tasks().of_service(*service).filter(|task| task.held.contains(&held));
-            assert_eq!(u64::try_from(found.count()).unwrap(), *tasks, "{held:?}");
+            let holding_tasks = state.tasks().of_service(*service).filter(|task| task.held.contains(&held));
+            assert_eq!(u64::try_from(holding_tasks.count()).unwrap(), *tasks, "{held:?}");
         }
         let held = state.tasks().iter().flat_map(|task| &task.held);
         let held = held.filter(|held| held.object == secret.id).count();
-        assert_eq!(holders.iter().map(|one| one.tasks).sum::<u64>(), u64::try_from(held).unwrap());
+        assert_eq!(holders.iter().map(|holder| holder.tasks).sum::<u64>(), u64::try_from(held).unwrap());
     }
     for task in state.tasks().iter().filter(|task| task.status.state.has_ended()) {
         assert!(task.held.is_empty(), "{task:?}");
@@ -290,27 +290,27 @@ fn invariant_holder_counts_match_tasks(state: &State) {
 /// Returns the existing versions that any task holds.
 fn held_versions(state: &State) -> Vec<HeldVersion> {
     let held = state.tasks().iter().flat_map(|task| task.held.iter().copied());
-    let is_there = |held: &HeldVersion| {
-        state.secrets().get(held.object).is_some_and(|one| one.version(held.version).is_some())
+    let exists = |held: &HeldVersion| {
+        state.secrets().get(held.object).is_some_and(|secret| secret.version(held.version).is_some())
     };
-    held.filter(is_there).collect()
+    held.filter(exists).collect()
 }
 
 /// Returns the state as it would be restored from a snapshot.
 fn restored(state: &State) -> State {
-    let mut restoring = StateBuilder::default();
-    restoring.clock(state.index(), state.clock(), state.epoch());
-    state.cluster().into_iter().for_each(|cluster| restoring.cluster(Cluster::clone(cluster)));
-    state.nodes().for_each(|node| restoring.node(Node::clone(node)));
-    state.issued().kept().for_each(|record| restoring.issued(record.as_ref().clone()));
+    let mut builder = StateBuilder::default();
+    builder.clock(state.index(), state.clock(), state.epoch());
+    state.cluster().into_iter().for_each(|cluster| builder.cluster(Cluster::clone(cluster)));
+    state.nodes().for_each(|node| builder.node(Node::clone(node)));
+    state.issued().kept().for_each(|record| builder.issued(record.as_ref().clone()));
     state
         .secrets()
         .iter()
-        .for_each(|one| restoring.versioned(Class::Secret, Versioned::clone(one)));
-    state.trash().oldest_first().for_each(|one| restoring.deleted(one.clone()));
-    state.services().iter().for_each(|service| restoring.service(Service::clone(service)));
-    state.tasks().iter().for_each(|task| restoring.task(Task::clone(task)));
-    restoring.finish()
+        .for_each(|secret| builder.versioned(Class::Secret, Versioned::clone(secret)));
+    state.trash().oldest_first().for_each(|deleted| builder.deleted(deleted.clone()));
+    state.services().iter().for_each(|service| builder.service(Service::clone(service)));
+    state.tasks().iter().for_each(|task| builder.task(Task::clone(task)));
+    builder.finish()
 }
 
 proptest! {
@@ -329,7 +329,7 @@ proptest! {
 let mut third = None;
         for (index, step) in (2_u64..).zip(&steps) {
             let command = at(index, action(&state, step));
-            let before = state.secrets().iter().map(|s| (s.id, s.next)).collect::<Vec<_>>();
+            let before = state.secrets().iter().map(|secret| (secret.id, secret.next)).collect::<Vec<_>>();
             let held = held_versions(&state);
             let applied = state.apply(index, command.clone());
             prop_assert_eq!(&applied, &second.apply(index, command.clone()));
@@ -341,14 +341,14 @@ let mut third = None;
                 prop_assert!(applied.events.is_empty(), "a rejected command emitted events: {:?}", applied);
             }
             for (id, next) in before {
-                let now = state.secrets().get(id).map_or(next, |secret| secret.next);
-                prop_assert!(now >= next || matches!(step, SimCommand::Create(..)), "version numbers must only increase");
+                let new_next = state.secrets().get(id).map_or(next, |secret| secret.next);
+                prop_assert!(new_next >= next || matches!(step, SimCommand::Create(..)), "version numbers must only increase");
             }
             for held in held {
                 let secret = state.secrets().get(held.object);
-                let is_there = secret.is_none_or(|one| one.version(held.version).is_some());
+                let exists = secret.is_none_or(|secret| secret.version(held.version).is_some());
                 let is_forced = matches!(step, SimCommand::Destroy(_, _, true));
-                prop_assert!(is_there || is_forced, "{:?} was destroyed by {:?}", held, step);
+                prop_assert!(exists || is_forced, "{:?} was destroyed by {:?}", held, step);
             }
             invariant_holder_counts_match_tasks(&state);
             invariant_every_secret_has_a_current_version(&state);

@@ -52,38 +52,38 @@ impl<T: Named> Table<T> {
         self.find_among(reference, |_| true)
     }
 
-    /// Like `find`, but only considers objects that match `is_there`.
+    /// Like `find`, but only considers objects that match `is_candidate`.
     pub fn find_among(
         &self,
         reference: &str,
-        is_there: impl Fn(&T) -> bool,
+        is_candidate: impl Fn(&T) -> bool,
     ) -> Result<&Arc<T>, LookupError> {
         let by_id = ObjectId::parse(reference).ok().and_then(|id| self.get(id));
-        if let Some(object) = by_id.filter(|one| is_there(one)) {
+        if let Some(object) = by_id.filter(|object| is_candidate(object)) {
             return Ok(object);
         }
-        let Some(named) = self.by_name(&Folded::of(reference)).filter(|one| is_there(one)) else {
-            return self.find_prefix(reference, is_there);
+        let Some(by_name) = self.by_name(&Folded::of(reference)).filter(|object| is_candidate(object)) else {
+            return self.find_prefix(reference, is_candidate);
         };
-        let is_alike = reference.len() >= AMBIGUOUS_NAME_BYTES_MIN
-            && self.find_prefix(reference, is_there).is_ok_and(|other| !Arc::ptr_eq(named, other));
-        if is_alike { Err(LookupError::Ambiguous(2)) } else { Ok(named) }
+        let is_ambiguous = reference.len() >= AMBIGUOUS_NAME_BYTES_MIN
+            && self.find_prefix(reference, is_candidate).is_ok_and(|other| !Arc::ptr_eq(by_name, other));
+        if is_ambiguous { Err(LookupError::Ambiguous(2)) } else { Ok(by_name) }
     }
 
     fn find_prefix(
         &self,
         prefix: &str,
-        is_there: impl Fn(&T) -> bool,
+        is_candidate: impl Fn(&T) -> bool,
     ) -> Result<&Arc<T>, LookupError> {
         let base_36 = prefix.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
         let first = ObjectId::first_with_prefix(prefix).filter(|_| base_36 && !prefix.is_empty());
         let Some(first) = first else { return Err(LookupError::NotFound) };
-        let fits = |(id, _): &(&ObjectId, &Arc<T>)| id.as_str().starts_with(prefix);
+        let has_prefix = |(id, _): &(&ObjectId, &Arc<T>)| id.as_str().starts_with(prefix);
         let mut matches =
-            self.by_id.range(first..).take_while(fits).filter(|(_, one)| is_there(one));
+            self.by_id.range(first..).take_while(has_prefix).filter(|(_, object)| is_candidate(object));
         match (matches.next(), matches.count()) {
             (Some((_, object)), 0) => Ok(object),
-            (Some(_), more) => Err(LookupError::Ambiguous(more.saturating_add(1))),
+            (Some(_), others) => Err(LookupError::Ambiguous(others.saturating_add(1))),
             (None, _) => Err(LookupError::NotFound),
         }
     }
@@ -93,9 +93,9 @@ impl<T: Named> Table<T> {
     pub fn insert(&mut self, id: ObjectId, object: Arc<T>) -> Option<Arc<T>> {
         let name = object.folded();
         let before = self.by_id.insert(id, Arc::clone(&object));
-        if let Some(free) = before.as_ref().map(|before| before.folded()).filter(|old| *old != name)
+        if let Some(old_name) = before.as_ref().map(|before| before.folded()).filter(|old| *old != name)
         {
-            self.by_name.remove(&free);
+            self.by_name.remove(&old_name);
         }
         self.by_name.insert(name, object);
         before
@@ -192,8 +192,8 @@ mod tests {
             ("AAAB", Err(LookupError::NotFound)),
             ("aaab0000000000000000000000", Err(LookupError::NotFound)),
         ] {
-            let found = table.find(reference).map(|thing| thing.0);
-            assert_eq!(found, expected, "{reference:?}");
+            let actual = table.find(reference).map(|thing| thing.0);
+            assert_eq!(actual, expected, "{reference:?}");
         }
     }
 
@@ -201,9 +201,9 @@ mod tests {
     #[test]
     fn paging_visits_all_names_in_order() {
         let table = table();
-        let first: Vec<_> = table.page(None, 2).map(|t| t.0).collect();
+        let first: Vec<_> = table.page(None, 2).map(|thing| thing.0).collect();
         assert_eq!(first, ["aaaa000000000000000000000", "b"]);
-        let rest: Vec<_> = table.page(Some(&Folded::of("B")), 9).map(|t| t.0).collect();
+        let rest: Vec<_> = table.page(Some(&Folded::of("B")), 9).map(|thing| thing.0).collect();
         assert_eq!(rest, ["c00000", "c000000000", "d000000000", "One", "two"]);
     }
 

@@ -147,8 +147,8 @@ fn cluster_must_be_created_first_and_only_once() {
     let early = state.run(1, at(1, create_secret(5, "a")));
     assert_eq!(early, Outcome::Refused(Refusal::NoCluster));
     let mut state = cluster();
-    let again = state.run(2, at(11, create_cluster()));
-    assert_eq!(again, Outcome::Refused(Refusal::ClusterExists));
+    let repeated = state.run(2, at(11, create_cluster()));
+    assert_eq!(repeated, Outcome::Refused(Refusal::ClusterExists));
 }
 
 #[test]
@@ -198,11 +198,11 @@ fn retried_request_is_applied_once() {
 #[test]
 fn rejected_request_stays_rejected_on_retry() {
     let mut state = with_secret();
-    let again = Command { request: Some(RequestId([3; 16])), ..at(20, create_secret(6, "a")) };
-    let refused = state.run(3, again.clone());
+    let duplicate = Command { request: Some(RequestId([3; 16])), ..at(20, create_secret(6, "a")) };
+    let refused = state.run(3, duplicate.clone());
     assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
     state.run(4, at(20, Action::Secret(SecretAction::Remove(Class::Secret, id(5)))));
-    assert_eq!(state.run(5, again), refused, "even though the name is now free");
+    assert_eq!(state.run(5, duplicate), refused, "even though the name is now free");
 }
 
 #[test]
@@ -210,12 +210,12 @@ fn secret_in_use_cannot_be_removed() {
     let mut state = cluster();
     let secret = id(5);
     state.run(2, at(20, create_secret(5, "a")));
-    let mut names = vec![];
+    let mut service_ids = vec![];
     for (n, name) in [(7, "web"), (8, "api")] {
         let id = ServiceId::from_entropy(entropy(n));
         let spec = granting(name, vec![grant(secret, "a", "x")]);
         state.run(u64::from(n), at(21, Action::Service(ServiceAction::Create(id, Box::new(spec)))));
-        names.push(id);
+        service_ids.push(id);
     }
     let refused = state.run(9, at(22, Action::Secret(SecretAction::Remove(Class::Secret, secret))));
     let name = SecretName::parse("a").unwrap();
@@ -224,7 +224,7 @@ fn secret_in_use_cannot_be_removed() {
         refused,
         Outcome::Refused(Refusal::InUse { kind: ObjectKind::Secret, name, services })
     );
-    for id in names {
+    for id in service_ids {
         assert_eq!(
             state.run(10, at(23, Action::Service(ServiceAction::Remove(id)))),
             Outcome::Done
@@ -316,8 +316,8 @@ fn numbers(state: &State, n: u8) -> Vec<u32> {
 }
 
 fn destroy(number: u32) -> Action {
-    let one = DestroyVersion { id: id(5), number, is_forced: false };
-    Action::Secret(SecretAction::DestroyVersion(Class::Secret, one))
+    let target = DestroyVersion { id: id(5), number, is_forced: false };
+    Action::Secret(SecretAction::DestroyVersion(Class::Secret, target))
 }
 
 fn tags(state: &State, n: u8) -> Vec<(String, u32)> {
@@ -337,8 +337,8 @@ fn rotation_and_rollback_move_version_labels() {
     assert_eq!(state.run(3, at(30, rotate(vec![new_version(5, 2)]))), rotated(&[(5, 2)]));
     let rotated = [("current".to_owned(), 2), ("previous".to_owned(), 1)];
     assert_eq!(tags(&state, 5), rotated);
-    let back = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
-    assert!(matches!(state.run(4, at(40, back)), Outcome::RolledBack(_)));
+    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
+    assert!(matches!(state.run(4, at(40, rollback)), Outcome::RolledBack(_)));
     assert_eq!(tags(&state, 5), [("current".to_owned(), 1), ("previous".to_owned(), 2)]);
     assert_eq!(numbers(&state, 5), [1, 2]);
 }
@@ -346,8 +346,8 @@ fn rotation_and_rollback_move_version_labels() {
 #[test]
 fn pending_version_becomes_current_only_when_activated() {
     let mut state = with_secret();
-    let waiting = NewVersion { activate: false, ..new_version(5, 2) };
-    state.run(3, at(30, rotate(vec![waiting])));
+    let staged = NewVersion { activate: false, ..new_version(5, 2) };
+    state.run(3, at(30, rotate(vec![staged])));
     assert_eq!(tags(&state, 5), [("current".to_owned(), 1), ("pending".to_owned(), 2)]);
     let pending = VersionRef::Label(VersionLabel::pending());
     state.run(
@@ -362,7 +362,7 @@ fn pending_version_becomes_current_only_when_activated() {
         ),
     );
     assert_eq!(tags(&state, 5), [("current".to_owned(), 2), ("previous".to_owned(), 1)]);
-    let again = state.run(
+    let repeated = state.run(
         5,
         at(
             50,
@@ -375,23 +375,23 @@ fn pending_version_becomes_current_only_when_activated() {
     );
     let kind = ObjectKind::Secret;
     let name = SecretName::parse("a").unwrap();
-    assert_eq!(again, Outcome::Refused(Refusal::NoVersion { kind, name, version: pending }));
+    assert_eq!(repeated, Outcome::Refused(Refusal::NoVersion { kind, name, version: pending }));
 }
 
 #[test]
 fn wrong_version_number_or_stale_index_is_rejected() {
     let mut state = with_secret();
-    let seen = NewVersion { expected: Some(1), ..new_version(5, 2) };
+    let stale = NewVersion { expected: Some(1), ..new_version(5, 2) };
     for (wrong, refusal) in [
         (new_version(5, 1), Refusal::NumberTaken),
         (new_version(5, 3), Refusal::NumberTaken),
-        (seen, Refusal::OutOfSequence),
+        (stale, Refusal::OutOfSequence),
     ] {
         let outcome = state.run(3, at(30, rotate(vec![wrong])));
         assert_eq!(outcome, Outcome::Refused(refusal));
     }
-    let seen = NewVersion { expected: Some(2), ..new_version(5, 2) };
-    assert_eq!(state.run(4, at(30, rotate(vec![seen]))), rotated(&[(5, 2)]));
+    let fresh = NewVersion { expected: Some(2), ..new_version(5, 2) };
+    assert_eq!(state.run(4, at(30, rotate(vec![fresh]))), rotated(&[(5, 2)]));
 }
 
 #[test]
@@ -415,16 +415,16 @@ fn retried_rotation_returns_its_original_number() {
 fn multi_secret_rotation_is_atomic() {
     let mut state = with_secret();
     state.run(3, at(20, create_secret(6, "b")));
-    let half = rotate(vec![new_version(5, 2), new_version(6, 9)]);
-    assert_eq!(state.run(4, at(30, half)), Outcome::Refused(Refusal::NumberTaken));
+    let half_valid = rotate(vec![new_version(5, 2), new_version(6, 9)]);
+    assert_eq!(state.run(4, at(30, half_valid)), Outcome::Refused(Refusal::NumberTaken));
     assert_eq!((numbers(&state, 5), numbers(&state, 6)), (vec![1], vec![1]));
     let both = rotate(vec![new_version(5, 2), new_version(6, 2)]);
     let applied = state.apply(5, at(30, both));
     assert_eq!(applied.outcome, rotated(&[(5, 2), (6, 2)]));
     assert!(applied.events.iter().all(|event| event.index == 5));
     assert_eq!(applied.events.len(), 2);
-    let twice = rotate(vec![new_version(5, 3), new_version(5, 3)]);
-    let refused = state.run(6, at(30, twice));
+    let duplicated = rotate(vec![new_version(5, 3), new_version(5, 3)]);
+    let refused = state.run(6, at(30, duplicated));
     assert!(matches!(refused, Outcome::Refused(Refusal::NamedTwice { .. })), "{refused:?}");
 }
 
@@ -451,8 +451,8 @@ fn pruning_keeps_labeled_and_pinned_versions() {
     let service_id = ServiceId::from_entropy(entropy(9));
     state.run(4, at(30, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let blue = VersionLabel::parse("blue").unwrap();
-    let labelled = NewVersion { label: Some(blue), ..new_version(5, 3) };
-    state.run(5, at(30, rotate(vec![labelled])));
+    let labeled = NewVersion { label: Some(blue), ..new_version(5, 3) };
+    state.run(5, at(30, rotate(vec![labeled])));
     for number in 4..=10 {
         state.run(u64::from(number) + 5, at(30, rotate(vec![new_version(5, number)])));
     }
@@ -463,10 +463,10 @@ fn pruning_keeps_labeled_and_pinned_versions() {
 fn version_granted_by_label_cannot_be_destroyed() {
     let mut state = with_secret();
     let blue = VersionLabel::parse("blue").unwrap();
-    let labelled = NewVersion { label: Some(blue.clone()), activate: false, ..new_version(5, 2) };
-    state.run(3, at(30, rotate(vec![labelled])));
-    let follows = Grant { version: VersionRef::Label(blue), ..grant(id(5), "a", "x") };
-    let service = granting("web", vec![follows]);
+    let labeled = NewVersion { label: Some(blue.clone()), activate: false, ..new_version(5, 2) };
+    state.run(3, at(30, rotate(vec![labeled])));
+    let label_grant = Grant { version: VersionRef::Label(blue), ..grant(id(5), "a", "x") };
+    let service = granting("web", vec![label_grant]);
     let service_id = ServiceId::from_entropy(entropy(9));
     state.run(4, at(30, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let destroy = destroy(2);
@@ -486,9 +486,9 @@ fn current_version_cannot_be_destroyed() {
     assert!(matches!(missing, Outcome::Refused(Refusal::NoVersion { .. })));
     assert_eq!(state.run(5, at(30, destroy(1))), Outcome::Done);
     assert_eq!(tags(&state, 5), [("current".to_owned(), 2)]);
-    let back =
+    let rollback =
         state.run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))));
-    assert!(matches!(back, Outcome::Refused(Refusal::NoPrevious { .. })));
+    assert!(matches!(rollback, Outcome::Refused(Refusal::NoPrevious { .. })));
     state.run(7, at(30, rotate(vec![new_version(5, 3)])));
     assert_eq!(numbers(&state, 5), [2, 3], "a number is never used twice");
 }
@@ -529,15 +529,15 @@ fn label_update_with_stale_index_is_rejected() {
 
 /// Lists the sealed keys and tokens in the cluster's record, which a key rotation must re-encrypt.
 fn own_values(state: &State) -> Vec<SealedAt> {
-    state.cluster().unwrap().own().map(|(what, ..)| what).collect()
+    state.cluster().unwrap().own().map(|(location, ..)| location).collect()
 }
 
 #[test]
 fn memory_usage_tracks_additions_and_removals() {
     let mut state = with_secret();
-    let one = state.memory_bytes();
+    let before = state.memory_bytes();
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
-    assert!(state.memory_bytes() > one);
+    assert!(state.memory_bytes() > before);
     state.run(4, at(30, Action::Secret(SecretAction::Purge(id(5)))));
     assert_eq!((state.memory_bytes(), state.sealed_before(Epoch(9))), (0, 3));
 }

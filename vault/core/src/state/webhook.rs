@@ -17,7 +17,7 @@ impl State {
     }
 
     fn webhook_mut(&mut self) -> Option<(ClusterId, &mut Webhook)> {
-        let cluster = Arc::make_mut(self.cluster.as_mut().filter(|one| one.webhook.is_some())?);
+        let cluster = Arc::make_mut(self.cluster.as_mut().filter(|cluster| cluster.webhook.is_some())?);
         Some((cluster.id, Arc::make_mut(cluster.webhook.as_mut()?)))
     }
 
@@ -56,26 +56,26 @@ impl State {
 
     /// Queues a message if an applied change has opened an access request.
     pub(super) fn notify_access_request(&mut self, change: &PolicyChange) {
-        if let PolicyChange::Request(RequestChange::Open(id, wanted)) = change {
-            let message = |cluster, at| Message::access_requested(cluster, at, *id, wanted);
-            self.notify(format!("identity {}", wanted.subject), message, Webhook::enqueue);
+        if let PolicyChange::Request(RequestChange::Open(id, requested)) = change {
+            let message = |cluster, time| Message::access_requested(cluster, time, *id, requested);
+            self.notify(format!("identity {}", requested.subject), message, Webhook::enqueue);
         }
     }
 
     /// Queues a message if `next` has the first problem in a step of the secret's rotation.
     pub(super) fn notify_rotation_failure(&mut self, secret: &Versioned, next: &Rotation) {
-        let phase = |one: &Rotation| (one.trouble.is_some(), one.failures > 0, one.step);
+        let phase = |rotation: &Rotation| (rotation.trouble.is_some(), rotation.failures > 0, rotation.step);
         // A restore pauses every schedule, so report it as one warning instead of many failures. A
         // problem with the job before a round is due is also only a warning, since the job may be
         // about to be created.
-        if let Some(trouble) = &next.trouble
+        if let Some(problem) = &next.trouble
             && next.paused_index.is_none()
-            && (next.step != RoundStep::Idle || trouble.service.is_empty())
+            && (next.step != RoundStep::Idle || problem.service.is_empty())
             && secret.rotation().map(phase) != Some(phase(next))
         {
             let name = secret.name.as_str();
-            let reason = &trouble.reason;
-            let message = |cluster, at| Message::rotation_failed(cluster, at, name, reason);
+            let reason = &problem.reason;
+            let message = |cluster, time| Message::rotation_failed(cluster, time, name, reason);
             self.notify(format!("secret {name}"), message, Webhook::supersede);
         }
     }

@@ -67,7 +67,7 @@ impl State {
                 RequiredRight::to_certify(profile, variables.service.as_deref()).collect()
             }
             CertAction::Revoke(serial, _) => {
-                let scope = self.workload.certificate(*serial).map(|one| one.request.scope());
+                let scope = self.workload.certificate(*serial).map(|record| record.request.scope());
                 let unlisted = || RequiredRight::of_all(Verb::Write, Kind::Cert);
                 vec![scope.map_or_else(unlisted, |name| {
                     RequiredRight::new(Verb::Remove, Kind::Cert, name)
@@ -77,8 +77,8 @@ impl State {
                 vec![RequiredRight::new(Verb::Write, Kind::Service, self.holder_name(*id))]
             }
             CertAction::PutProfile(..) | CertAction::RemoveProfile(_) => {
-                let why = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cert).to(why)]
+                let purpose = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cert).to(purpose)]
             }
             CertAction::Record(..)
             | CertAction::Report(..)
@@ -110,7 +110,7 @@ impl State {
             }
             CertAction::Renew(service) => self.renew_certificates(stamp, service)?,
             CertAction::Report(node, reports) => self.report_certificates(stamp, node, reports),
-            CertAction::PutProfile(profile, seen) => self.put_profile(stamp, *profile, seen)?,
+            CertAction::PutProfile(profile, expected) => self.put_profile(stamp, *profile, expected)?,
             CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
             CertAction::Replace(new) => self.replace_signer(stamp, *new)?,
             CertAction::Advance(version) => {
@@ -275,7 +275,7 @@ impl State {
                 return Err(RefusalKind::Full.because(text).into());
             }
             (Err(missing), Some(_)) => return Err(missing.into()),
-            (Ok(known), Some(seen)) if known.version != seen => return Err(Refusal::OutOfSequence),
+            (Ok(existing), Some(expected)) if existing.version != expected => return Err(Refusal::OutOfSequence),
             (Ok(_), Some(_)) => self.notify_all_tasks(),
             (Err(_), None) => {}
         }
@@ -290,7 +290,7 @@ impl State {
         self.workload.profile(name)?;
         let specs = self.services.iter().map(|service| &service.spec);
         let users =
-            specs.filter(|spec| spec.task.certificates.iter().any(|one| one.profile == name));
+            specs.filter(|spec| spec.task.certificates.iter().any(|grant| grant.profile == name));
         let mut users: Vec<_> = users.map(|spec| spec.name.to_string()).collect();
         let keys = self.acme.keys_after(None).filter(|key| key.spec.profile == name);
         users.extend(keys.map(|key| format!("ACME key {}", key.id)));
@@ -315,12 +315,12 @@ impl State {
 
     fn authority_at(&self, version: u64) -> Result<&Authority, Refusal> {
         let authority = self.workload.authority.as_deref();
-        authority.filter(|one| one.version == version).ok_or(Refusal::NumberTaken)
+        authority.filter(|authority| authority.version == version).ok_or(Refusal::NumberTaken)
     }
 
     fn replace_signer(&mut self, stamp: &mut Stamp, new: Replacement) -> Result<(), Refusal> {
         let current = self.workload.authority.as_deref();
-        if current.map_or(0, |one| one.version) != new.expected {
+        if current.map_or(0, |authority| authority.version) != new.expected {
             return Err(Refusal::NumberTaken);
         }
         let next = Authority::replaced(current, &new, stamp.index, stamp.at.secs())?;

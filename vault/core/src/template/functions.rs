@@ -67,12 +67,12 @@ impl Function {
 impl Function {
     /// Returns the external lookup that the function performs, if any.
     pub(super) fn lookup(self) -> Option<TemplateLookup> {
-        let asking = [
+        let lookups = [
             (Self::Secret, TemplateLookup::Value(Class::Secret)),
             (Self::Config, TemplateLookup::Value(Class::Config)),
             (Self::Env, TemplateLookup::Variable),
         ];
-        asking.into_iter().find(|(function, _)| *function == self).map(|(_, lookup)| lookup)
+        lookups.into_iter().find(|(function, _)| *function == self).map(|(_, lookup)| lookup)
     }
 }
 
@@ -148,8 +148,8 @@ fn print(values: &[Value]) -> Vec<u8> {
     out
 }
 
-fn length(of: &Value) -> Result<Value, Fault> {
-    let length = match of {
+fn length(value: &Value) -> Result<Value, Fault> {
+    let length = match value {
         Value::Text(text) => text.len(),
         Value::Map(map) => map.len(),
         Value::Nil | Value::Bool(_) | Value::Number(_) | Value::Record(_) => {
@@ -160,14 +160,14 @@ fn length(of: &Value) -> Result<Value, Fault> {
 }
 
 fn index(values: &[Value]) -> Result<Value, Fault> {
-    let (of, keys) = values.split_first().ok_or(Fault::Arguments)?;
-    keys.iter().try_fold(of.clone(), |value, key| match (value, key) {
+    let (collection, keys) = values.split_first().ok_or(Fault::Arguments)?;
+    keys.iter().try_fold(collection.clone(), |value, key| match (value, key) {
         (Value::Map(map), Value::Text(key)) => {
-            let found = std::str::from_utf8(key).ok().and_then(|key| map.get(key));
-            Ok(found.cloned().unwrap_or_else(|| Value::text("")))
+            let element = std::str::from_utf8(key).ok().and_then(|key| map.get(key));
+            Ok(element.cloned().unwrap_or_else(|| Value::text("")))
         }
-        (Value::Text(text), Value::Number(at)) => {
-            let byte = usize::try_from(*at).ok().and_then(|at| text.get(at).copied());
+        (Value::Text(text), Value::Number(index)) => {
+            let byte = usize::try_from(*index).ok().and_then(|index| text.get(index).copied());
             byte.map(|byte| Value::Number(byte.into())).ok_or(Fault::Range)
         }
         _ => Err(Fault::Kind),
@@ -179,7 +179,7 @@ fn slice(values: &[Value]) -> Result<Value, Fault> {
         return Err(Fault::Kind);
     };
     let number = |value: &Value| match value {
-        Value::Number(at) => usize::try_from(*at).map_err(|_| Fault::Range),
+        Value::Number(index) => usize::try_from(*index).map_err(|_| Fault::Range),
         Value::Nil | Value::Bool(_) | Value::Text(_) | Value::Map(_) | Value::Record(_) => {
             Err(Fault::Kind)
         }
@@ -193,19 +193,19 @@ fn slice(values: &[Value]) -> Result<Value, Fault> {
     text.get(from..to).map(Value::text).ok_or(Fault::Range)
 }
 
-fn compare(one: &Value, other: &Value) -> Result<Ordering, Fault> {
-    match (one, other) {
-        (Value::Text(one), Value::Text(other)) => Ok(one.cmp(other)),
-        (Value::Number(one), Value::Number(other)) => Ok(one.cmp(other)),
-        (Value::Bool(one), Value::Bool(other)) => Ok(one.cmp(other)),
+fn compare(left: &Value, right: &Value) -> Result<Ordering, Fault> {
+    match (left, right) {
+        (Value::Text(left), Value::Text(right)) => Ok(left.cmp(right)),
+        (Value::Number(left), Value::Number(right)) => Ok(left.cmp(right)),
+        (Value::Bool(left), Value::Bool(right)) => Ok(left.cmp(right)),
         (Value::Nil, Value::Nil) => Ok(Ordering::Equal),
         _ => Err(Fault::Kind),
     }
 }
 
-fn ordered(values: &[Value], is_it: fn(Ordering) -> bool) -> Result<Value, Fault> {
+fn ordered(values: &[Value], predicate: fn(Ordering) -> bool) -> Result<Value, Fault> {
     match values {
-        [one, other] => compare(one, other).map(|order| Value::Bool(is_it(order))),
+        [left, right] => compare(left, right).map(|order| Value::Bool(predicate(order))),
         _ => Err(Fault::Arguments),
     }
 }
@@ -226,18 +226,18 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     let mut out = Vec::new();
     let mut rest = format;
     let mut values = values.iter();
-    while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
-        let (plain, after) = rest.split_at(at);
+    while let Some(offset) = rest.iter().position(|byte| *byte == b'%') {
+        let (plain, after) = rest.split_at(offset);
         out.extend(plain);
-        let (form, letter, after) = form(after.get(1..).unwrap_or_default())?;
+        let (spec, verb, after) = form(after.get(1..).unwrap_or_default())?;
         rest = after;
-        if letter == b'%' {
+        if verb == b'%' {
             out.push(b'%');
             continue;
         }
         let value = values.next().ok_or(Fault::Format)?;
-        let is_number = matches!(value, Value::Number(_)) && letter != b'c';
-        pad(&mut out, &form, written(value, letter, &form)?, is_number);
+        let is_number = matches!(value, Value::Number(_)) && verb != b'c';
+        pad(&mut out, &spec, written(value, verb, &spec)?, is_number);
         if out.len() > TEMPLATE_WORK_MAX {
             return Err(Fault::Work);
         }
@@ -247,38 +247,38 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
 }
 
 fn form(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
-    let mut form = FormatSpec::default();
-    let mut is_behind_point = false;
+    let mut spec = FormatSpec::default();
+    let mut is_after_point = false;
     loop {
-        let (letter, rest) = text.split_first().ok_or(Fault::Format)?;
+        let (byte, rest) = text.split_first().ok_or(Fault::Format)?;
         text = rest;
-        match letter {
-            b'-' => form.is_left = true,
-            b'0' if form.width == 0 && !is_behind_point => form.is_zeroed = true,
-            b'.' if !is_behind_point => (is_behind_point, form.precision) = (true, Some(0)),
+        match byte {
+            b'-' => spec.is_left = true,
+            b'0' if spec.width == 0 && !is_after_point => spec.is_zeroed = true,
+            b'.' if !is_after_point => (is_after_point, spec.precision) = (true, Some(0)),
             b'0'..=b'9' => {
-                let digit = usize::from(letter.saturating_sub(b'0'));
-                let more = |number: usize| number.saturating_mul(10).saturating_add(digit);
-                match form.precision.as_mut() {
-                    Some(precision) => *precision = more(*precision),
-                    None => form.width = more(form.width),
+                let digit = usize::from(byte.saturating_sub(b'0'));
+                let append_digit = |number: usize| number.saturating_mul(10).saturating_add(digit);
+                match spec.precision.as_mut() {
+                    Some(precision) => *precision = append_digit(*precision),
+                    None => spec.width = append_digit(spec.width),
                 }
-                if form.width > WIDTH_MAX {
+                if spec.width > WIDTH_MAX {
                     return Err(Fault::Format);
                 }
             }
-            letter => return Ok((form, *letter, text)),
+            verb => return Ok((spec, *verb, text)),
         }
     }
 }
 
-fn written(value: &Value, letter: u8, form: &FormatSpec) -> Result<Vec<u8>, Fault> {
-    if form.precision.is_some() && !matches!((letter, value), (b's' | b'v', Value::Text(_))) {
+fn written(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, Fault> {
+    if spec.precision.is_some() && !matches!((verb, value), (b's' | b'v', Value::Text(_))) {
         return Err(Fault::Format);
     }
-    let hex = |number: String| if letter == b'X' { number.to_uppercase() } else { number };
-    Ok(match (letter, value) {
-        (b's' | b'v', Value::Text(text)) => cut(text, form.precision).to_vec(),
+    let hex = |number: String| if verb == b'X' { number.to_uppercase() } else { number };
+    Ok(match (verb, value) {
+        (b's' | b'v', Value::Text(text)) => cut(text, spec.precision).to_vec(),
         (b'v', _)
         | (b's', Value::Map(_) | Value::Record(_))
         | (b'd', Value::Number(_))
@@ -295,9 +295,9 @@ fn written(value: &Value, letter: u8, form: &FormatSpec) -> Result<Vec<u8>, Faul
             });
             hex(digits).into_bytes()
         }
-        (b'c', Value::Number(letter)) => {
-            let letter = u32::try_from(*letter).ok().and_then(char::from_u32);
-            letter.ok_or(Fault::Format)?.to_string().into_bytes()
+        (b'c', Value::Number(code_point)) => {
+            let c = u32::try_from(*code_point).ok().and_then(char::from_u32);
+            c.ok_or(Fault::Format)?.to_string().into_bytes()
         }
         (b'q', Value::Text(text)) => [b"\"", &escaped(text, quoted)[..], b"\""].concat(),
         _ => return Err(Fault::Format),
@@ -305,27 +305,27 @@ fn written(value: &Value, letter: u8, form: &FormatSpec) -> Result<Vec<u8>, Faul
 }
 
 /// Truncates UTF-8 text to a number of characters.
-fn cut(text: &[u8], letters: Option<usize>) -> &[u8] {
-    let is_first = |byte: u8| byte & 0xc0 != 0x80;
-    let mut starts = text.iter().enumerate().filter(|(_, byte)| is_first(**byte));
-    let end = letters.and_then(|letters| starts.nth(letters)).map(|(at, _)| at);
+fn cut(text: &[u8], max_chars: Option<usize>) -> &[u8] {
+    let is_char_start = |byte: u8| byte & 0xc0 != 0x80;
+    let mut starts = text.iter().enumerate().filter(|(_, byte)| is_char_start(**byte));
+    let end = max_chars.and_then(|max_chars| starts.nth(max_chars)).map(|(offset, _)| offset);
     end.and_then(|end| text.get(..end)).unwrap_or(text)
 }
 
-fn pad(out: &mut Vec<u8>, form: &FormatSpec, text: Vec<u8>, is_number: bool) {
+fn pad(out: &mut Vec<u8>, spec: &FormatSpec, text: Vec<u8>, is_number: bool) {
     let length = String::from_utf8_lossy(&text).chars().count();
-    let missing = form.width.saturating_sub(length);
+    let missing = spec.width.saturating_sub(length);
     let (sign, digits) = match text.split_first() {
-        Some((b'-', digits)) if form.is_zeroed && is_number => (&b"-"[..], digits),
+        Some((b'-', digits)) if spec.is_zeroed && is_number => (&b"-"[..], digits),
         _ => (&b""[..], &text[..]),
     };
-    let fill = if form.is_zeroed && !form.is_left { b'0' } else { b' ' };
+    let fill = if spec.is_zeroed && !spec.is_left { b'0' } else { b' ' };
     out.extend(sign);
-    if !form.is_left {
+    if !spec.is_left {
         out.extend(std::iter::repeat_n(fill, missing));
     }
     out.extend(digits);
-    if form.is_left {
+    if spec.is_left {
         out.extend(std::iter::repeat_n(b' ', missing));
     }
 }

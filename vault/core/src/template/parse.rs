@@ -131,15 +131,15 @@ impl Parser<'_> {
                 self.define(name)?;
                 return Ok(None);
             }
-            Some(("block", [Token { kind: Kind::Text(name), .. }, with @ ..])) => {
+            Some(("block", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
                 let line = self.line;
-                let with = Some(self.pipe(with)?);
+                let argument = Some(self.pipe(argument)?);
                 self.define(name)?;
-                Node::Call { name: name.clone(), with, line }
+                Node::Call { name: name.clone(), with: argument, line }
             }
-            Some(("template", [Token { kind: Kind::Text(name), .. }, with @ ..])) => {
-                let with = (!with.is_empty()).then(|| self.pipe(with)).transpose()?;
-                Node::Call { name: name.clone(), with, line: self.line }
+            Some(("template", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
+                let argument = (!argument.is_empty()).then(|| self.pipe(argument)).transpose()?;
+                Node::Call { name: name.clone(), with: argument, line: self.line }
             }
             Some(("break" | "continue", [])) if self.loops == 0 => {
                 return Err(self.error(Fault::Loop));
@@ -166,10 +166,10 @@ impl Parser<'_> {
         }
     }
 
-    fn choice(&mut self, by: BlockKind, tokens: &[Token]) -> Result<Node, TemplateError> {
+    fn choice(&mut self, kind: BlockKind, tokens: &[Token]) -> Result<Node, TemplateError> {
         let pipe = self.pipe(tokens)?;
         let loops = self.loops;
-        self.loops = loops.saturating_add((by == BlockKind::Range).into());
+        self.loops = loops.saturating_add((kind == BlockKind::Range).into());
         let (then, ending) = self.list()?;
         self.loops = loops;
         let otherwise = match ending {
@@ -177,18 +177,18 @@ impl Parser<'_> {
             Ending::Text => return Err(self.error(Fault::NoEnd)),
             Ending::Else(line, tokens) => {
                 self.line = line;
-                self.otherwise(by, &tokens)?
+                self.otherwise(kind, &tokens)?
             }
         };
-        Ok(Node::Choice(Box::new(Choice { by, pipe, then, otherwise })))
+        Ok(Node::Choice(Box::new(Choice { by: kind, pipe, then, otherwise })))
     }
 
     /// Parses an `else` branch, which may be an `else if` or `else with`.
-    fn otherwise(&mut self, by: BlockKind, tokens: &[Token]) -> Result<Vec<Node>, TemplateError> {
+    fn otherwise(&mut self, kind: BlockKind, tokens: &[Token]) -> Result<Vec<Node>, TemplateError> {
         let next = match word(tokens) {
             _ if tokens.is_empty() => return self.until_end(),
-            Some(("if", rest)) if by != BlockKind::Range => (BlockKind::If, rest),
-            Some(("with", rest)) if by != BlockKind::Range => (BlockKind::With, rest),
+            Some(("if", rest)) if kind != BlockKind::Range => (BlockKind::If, rest),
+            Some(("with", rest)) if kind != BlockKind::Range => (BlockKind::With, rest),
             _ => return Err(self.error(Fault::Expression)),
         };
         // Each chained branch nests one level deeper.
@@ -218,24 +218,24 @@ fn word(tokens: &[Token]) -> Option<(&str, &[Token])> {
 }
 
 fn names(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
-    let kinds = |at: usize| tokens.get(at).map(|token| &token.kind);
-    let first = kinds(0);
-    let second = kinds(2);
-    let found = match (first, kinds(1), second, kinds(3)) {
-        (Some(Kind::Variable(one)), Some(mark @ (Kind::Declare | Kind::Assign)), ..) => {
-            Some((vec![one.clone()], mark, 2))
+    let kind_at = |index: usize| tokens.get(index).map(|token| &token.kind);
+    let first = kind_at(0);
+    let second = kind_at(2);
+    let assignment = match (first, kind_at(1), second, kind_at(3)) {
+        (Some(Kind::Variable(name)), Some(operator @ (Kind::Declare | Kind::Assign)), ..) => {
+            Some((vec![name.clone()], operator, 2))
         }
         (
-            Some(Kind::Variable(one)),
+            Some(Kind::Variable(name)),
             Some(Kind::Comma),
-            Some(Kind::Variable(two)),
-            Some(mark @ (Kind::Declare | Kind::Assign)),
-        ) => Some((vec![one.clone(), two.clone()], mark, 4)),
+            Some(Kind::Variable(second_name)),
+            Some(operator @ (Kind::Declare | Kind::Assign)),
+        ) => Some((vec![name.clone(), second_name.clone()], operator, 4)),
         _ => None,
     };
-    match found {
-        Some((names, mark, length)) => {
-            (names, *mark == Kind::Declare, tokens.get(length..).unwrap_or_default())
+    match assignment {
+        Some((names, operator, length)) => {
+            (names, *operator == Kind::Declare, tokens.get(length..).unwrap_or_default())
         }
         None => (Vec::new(), false, tokens),
     }
@@ -250,7 +250,7 @@ fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[
     let mut commands = Vec::new();
     let mut operands = Vec::new();
     loop {
-        let is_over = match tokens.first().map(|token| &token.kind) {
+        let is_last = match tokens.first().map(|token| &token.kind) {
             None | Some(Kind::Close) => true,
             Some(Kind::Pipe) => false,
             Some(_) => {
@@ -264,7 +264,7 @@ fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[
             return Err(Fault::Expression);
         }
         commands.push(std::mem::take(&mut operands));
-        if is_over {
+        if is_last {
             return Ok((commands, tokens));
         }
         tokens = tokens.get(1..).unwrap_or_default();

@@ -40,10 +40,10 @@ pub(super) struct Run<'a, 'b> {
 impl<'a, 'b> Run<'a, 'b> {
     pub(super) fn of(
         named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
-        answers: Option<&'a mut TemplateResolver<'b>>,
+        resolver: Option<&'a mut TemplateResolver<'b>>,
         work: &'a WorkBudget,
     ) -> Self {
-        Self { named, answers, variables: Vec::new(), out: Vec::new(), work, depth: 0, line: 1 }
+        Self { named, answers: resolver, variables: Vec::new(), out: Vec::new(), work, depth: 0, line: 1 }
     }
 
     pub(super) fn fill(mut self, nodes: &'a [Node], root: Value) -> Result<Vec<u8>, TemplateError> {
@@ -62,7 +62,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn walk(&mut self, nodes: &'a [Node], dot: &Value) -> Result<Flow, TemplateError> {
-        let known = self.variables.len();
+        let scope_start = self.variables.len();
         for node in nodes {
             let flow = match node {
                 Node::Text(text) => {
@@ -77,19 +77,19 @@ impl<'a, 'b> Run<'a, 'b> {
                     Flow::On
                 }
                 Node::Choice(choice) => self.choose(choice, dot)?,
-                Node::Call { name, with, line } => {
-                    self.call_named(name, with.as_ref(), *line, dot)?;
+                Node::Call { name, with: argument, line } => {
+                    self.call_named(name, argument.as_ref(), *line, dot)?;
                     Flow::On
                 }
                 Node::Break => Flow::Break,
                 Node::Continue => Flow::Continue,
             };
             if flow != Flow::On {
-                self.variables.truncate(known);
+                self.variables.truncate(scope_start);
                 return Ok(flow);
             }
         }
-        self.variables.truncate(known);
+        self.variables.truncate(scope_start);
         Ok(Flow::On)
     }
 
@@ -123,43 +123,43 @@ impl<'a, 'b> Run<'a, 'b> {
             self.variables.push((name, value));
             return Ok(());
         }
-        let known = self.variables.iter_mut().rfind(|(known, _)| *known == name);
-        known.ok_or(Fault::Variable)?.1 = value;
+        let variable = self.variables.iter_mut().rfind(|(existing, _)| *existing == name);
+        variable.ok_or(Fault::Variable)?.1 = value;
         Ok(())
     }
 
     fn choose(&mut self, choice: &'a Choice, dot: &Value) -> Result<Flow, TemplateError> {
         let pipe = &choice.pipe;
         let line = choice.pipe.line;
-        let known = self.variables.len();
+        let scope_start = self.variables.len();
         let value = self.commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
         if choice.by == BlockKind::Range {
             return self.range(choice, &value, dot);
         }
         if let Some(name) = pipe.names.first() {
-            let kept = self.keep(name, value.clone(), pipe.is_new);
-            kept.map_err(|fault| pipe.error(fault))?;
+            let stored = self.keep(name, value.clone(), pipe.is_new);
+            stored.map_err(|fault| pipe.error(fault))?;
         }
         let flow = match (value.is_true(), choice.by) {
             (true, BlockKind::With) => self.within(&choice.then, &value, line)?,
             (true, BlockKind::If | BlockKind::Range) => self.within(&choice.then, dot, line)?,
             (false, _) => self.within(&choice.otherwise, dot, line)?,
         };
-        self.variables.truncate(known);
+        self.variables.truncate(scope_start);
         Ok(flow)
     }
 
     fn range(
         &mut self,
         choice: &'a Choice,
-        of: &Value,
+        collection: &Value,
         dot: &Value,
     ) -> Result<Flow, TemplateError> {
         let pipe = &choice.pipe;
-        let items: Box<dyn Iterator<Item = (Value, Value)>> = match of {
+        let items: Box<dyn Iterator<Item = (Value, Value)>> = match collection {
             Value::Nil => Box::new(std::iter::empty()),
-            Value::Number(most) => {
-                Box::new((0..*most).map(|count| (Value::Number(count), Value::Number(count))))
+            Value::Number(limit) => {
+                Box::new((0..*limit).map(|count| (Value::Number(count), Value::Number(count))))
             }
             Value::Map(map) => {
                 Box::new(map.iter().map(|(key, value)| (Value::text(key), value.clone())))
@@ -168,21 +168,21 @@ impl<'a, 'b> Run<'a, 'b> {
                 return Err(pipe.error(Fault::Kind));
             }
         };
-        let known = self.variables.len();
+        let scope_start = self.variables.len();
         let mut is_empty = true;
         for (key, value) in items {
             is_empty = false;
             self.spend(key.weight()).map_err(|fault| pipe.error(fault))?;
-            let kept = match pipe.names.as_slice() {
+            let stored = match pipe.names.as_slice() {
                 [] => Ok(()),
-                [one] => self.keep(one, value.clone(), pipe.is_new),
-                [one, two, ..] => self
-                    .keep(one, key, pipe.is_new)
-                    .and_then(|()| self.keep(two, value.clone(), pipe.is_new)),
+                [name] => self.keep(name, value.clone(), pipe.is_new),
+                [key_name, value_name, ..] => self
+                    .keep(key_name, key, pipe.is_new)
+                    .and_then(|()| self.keep(value_name, value.clone(), pipe.is_new)),
             };
-            kept.map_err(|fault| pipe.error(fault))?;
+            stored.map_err(|fault| pipe.error(fault))?;
             let flow = self.within(&choice.then, &value, pipe.line)?;
-            self.variables.truncate(known);
+            self.variables.truncate(scope_start);
             if flow == Flow::Break {
                 break;
             }
@@ -193,19 +193,19 @@ impl<'a, 'b> Run<'a, 'b> {
     fn call_named(
         &mut self,
         name: &[u8],
-        with: Option<&'a Pipe>,
+        argument: Option<&'a Pipe>,
         line: u32,
         dot: &Value,
     ) -> Result<(), TemplateError> {
         let error = |fault| TemplateError { line, fault };
-        let with = with.map(|pipe| self.commands(&pipe.commands, dot)).transpose();
-        let with = with.map_err(error)?.unwrap_or(Value::Nil);
+        let argument = argument.map(|pipe| self.commands(&pipe.commands, dot)).transpose();
+        let argument = argument.map_err(error)?.unwrap_or(Value::Nil);
         self.spend_on_name(name, LOOKUP_STEPS.min(self.named.len())).map_err(error)?;
         let nodes = self.named.get(name).ok_or_else(|| error(Fault::Named))?;
         // The called template cannot see the caller's variables.
-        let known = std::mem::replace(&mut self.variables, vec![("", with.clone())]);
-        self.within(nodes, &with, line)?;
-        self.variables = known;
+        let outer_variables = std::mem::replace(&mut self.variables, vec![("", argument.clone())]);
+        self.within(nodes, &argument, line)?;
+        self.variables = outer_variables;
         Ok(())
     }
 
@@ -243,7 +243,7 @@ impl<'a, 'b> Run<'a, 'b> {
     /// Evaluates `and` or `or`, short-circuiting at the first value that decides the result.
     fn first(
         &mut self,
-        decides: bool,
+        stop_on: bool,
         operands: &'a [Operand],
         last: Option<Value>,
         dot: &Value,
@@ -251,7 +251,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let mut value = None;
         for operand in operands {
             let next = self.operand(operand, dot)?;
-            if next.is_true() == decides {
+            if next.is_true() == stop_on {
                 return Ok(next);
             }
             value = Some(next);
@@ -265,8 +265,8 @@ impl<'a, 'b> Run<'a, 'b> {
             Base::Dot => dot.clone(),
             Base::Variable(name) => {
                 self.spend_on_name(name.as_bytes(), self.variables.len())?;
-                let known = self.variables.iter().rfind(|(known, _)| known == name);
-                known.ok_or(Fault::Variable)?.1.clone()
+                let variable = self.variables.iter().rfind(|(existing, _)| existing == name);
+                variable.ok_or(Fault::Variable)?.1.clone()
             }
             Base::Function(function) => self.call(*function, &[])?,
             Base::Value(value) => value.clone(),
@@ -283,7 +283,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let escapes = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
         let cost = if escapes.contains(&function) { ESCAPE_COST } else { 1 };
         self.spend(weight.saturating_mul(cost))?;
-        let Some(asked) = function.lookup() else {
+        let Some(lookup) = function.lookup() else {
             if let (Function::Join, [separator, words @ ..]) = (function, values) {
                 self.spend(separator.weight().saturating_mul(words.len()))?;
             }
@@ -293,15 +293,15 @@ impl<'a, 'b> Run<'a, 'b> {
         };
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };
         self.spend_on_name(name, GRANTS_MAX / LOOKUP_STEPS)?;
-        let answers = self.answers.as_mut().ok_or(Fault::LookupNotAllowed)?;
+        let resolver = self.answers.as_mut().ok_or(Fault::LookupNotAllowed)?;
         let name = std::str::from_utf8(name).unwrap_or_default();
-        let answer = answers(asked, name);
-        let answer = match asked {
-            TemplateLookup::Value(class) => answer.ok_or(Fault::Target(class))?,
-            TemplateLookup::Variable => answer.unwrap_or_default(),
+        let contents = resolver(lookup, name);
+        let contents = match lookup {
+            TemplateLookup::Value(class) => contents.ok_or(Fault::Target(class))?,
+            TemplateLookup::Variable => contents.unwrap_or_default(),
         };
-        self.spend(answer.len())?;
-        Ok(Value::text(answer))
+        self.spend(contents.len())?;
+        Ok(Value::text(contents))
     }
 }
 

@@ -80,8 +80,8 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
     }
 }
 
-fn find(text: &[u8], what: &[u8]) -> Option<usize> {
-    text.windows(what.len()).position(|window| window == what)
+fn find(text: &[u8], needle: &[u8]) -> Option<usize> {
+    text.windows(needle.len()).position(|window| window == needle)
 }
 
 fn is_space(byte: u8) -> bool {
@@ -100,27 +100,27 @@ struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     fn take(&mut self, length: usize) -> &'a [u8] {
-        let (taken, rest) = self.rest.split_at_checked(length).unwrap_or((self.rest, &[]));
+        let (head, rest) = self.rest.split_at_checked(length).unwrap_or((self.rest, &[]));
         self.rest = rest;
-        let lines = taken.split(|byte| *byte == b'\n').skip(1).count();
+        let lines = head.split(|byte| *byte == b'\n').skip(1).count();
         self.line = self.line.saturating_add(u32::try_from(lines).unwrap_or(u32::MAX));
-        taken
+        head
     }
 
     fn next(&mut self) -> Option<u8> {
         self.take(1).first().copied()
     }
 
-    fn take_if(&mut self, what: &[u8]) -> bool {
-        let is_there = self.rest.starts_with(what);
-        if is_there {
-            self.take(what.len());
+    fn take_if(&mut self, prefix: &[u8]) -> bool {
+        let has_prefix = self.rest.starts_with(prefix);
+        if has_prefix {
+            self.take(prefix.len());
         }
-        is_there
+        has_prefix
     }
 
-    fn take_while(&mut self, belongs: impl Fn(u8) -> bool) -> &'a [u8] {
-        let length = self.rest.iter().position(|byte| !belongs(*byte));
+    fn take_while(&mut self, predicate: impl Fn(u8) -> bool) -> &'a [u8] {
+        let length = self.rest.iter().position(|byte| !predicate(*byte));
         self.take(length.unwrap_or(self.rest.len()))
     }
 
@@ -130,17 +130,17 @@ impl<'a> Scanner<'a> {
             self.take(end);
             self.take(2);
             let trims = self.take_if(b" -}}");
-            let is_over = trims || self.take_if(b"}}");
-            return if is_over { Ok(Action { tokens: None, trims }) } else { Err(Fault::Unclosed) };
+            let is_closed = trims || self.take_if(b"}}");
+            return if is_closed { Ok(Action { tokens: None, trims }) } else { Err(Fault::Unclosed) };
         }
         let mut tokens = Vec::new();
         loop {
-            let is_apart = !self.take_while(is_space).is_empty();
-            let trims = is_apart && self.take_if(b"-}}");
+            let has_space = !self.take_while(is_space).is_empty();
+            let trims = has_space && self.take_if(b"-}}");
             if trims || self.take_if(b"}}") {
                 return Ok(Action { tokens: Some(tokens), trims });
             }
-            tokens.push(Token { kind: self.token()?, is_apart });
+            tokens.push(Token { kind: self.token()?, is_apart: has_space });
             if tokens.len() > TOKENS_MAX {
                 return Err(Fault::Tokens);
             }
@@ -152,8 +152,8 @@ impl<'a> Scanner<'a> {
         if is_of_name(first) && !first.is_ascii_digit() {
             return self.name().map(Kind::Word);
         }
-        let signed = self.rest.get(1).is_some_and(u8::is_ascii_digit);
-        if first.is_ascii_digit() || b"+-".contains(&first) && signed {
+        let has_digit_next = self.rest.get(1).is_some_and(u8::is_ascii_digit);
+        if first.is_ascii_digit() || b"+-".contains(&first) && has_digit_next {
             return self.number().map(Kind::Number);
         }
         self.take(1);
@@ -171,9 +171,9 @@ impl<'a> Scanner<'a> {
             b'"' => Kind::Text(self.quoted(b'"')?),
             b'\'' => {
                 let text = String::from_utf8(self.quoted(b'\'')?).map_err(|_| Fault::Character)?;
-                let mut letters = text.chars();
-                let letter = letters.next().filter(|_| letters.next().is_none());
-                Kind::Number(u32::from(letter.ok_or(Fault::Character)?).into())
+                let mut chars = text.chars();
+                let c = chars.next().filter(|_| chars.next().is_none());
+                Kind::Number(u32::from(c.ok_or(Fault::Character)?).into())
             }
             b'`' => {
                 let raw = self.take_while(|byte| byte != b'`').to_vec();
@@ -195,10 +195,10 @@ impl<'a> Scanner<'a> {
         let digits = digits.iter().filter(|byte| **byte != b'_').map(|byte| char::from(*byte));
         let digits = digits.collect::<String>().to_ascii_lowercase();
         let radixes = [("0x", 16), ("0o", 8), ("0b", 2)];
-        let other =
-            radixes.iter().find_map(|(mark, radix)| Some((digits.strip_prefix(mark)?, *radix)));
+        let prefixed =
+            radixes.iter().find_map(|(prefix, radix)| Some((digits.strip_prefix(prefix)?, *radix)));
         let octal = digits.strip_prefix('0').filter(|rest| !rest.is_empty()).map(|rest| (rest, 8));
-        let (digits, radix) = other.or(octal).unwrap_or((&digits, 10));
+        let (digits, radix) = prefixed.or(octal).unwrap_or((&digits, 10));
         let sign = if sign == b"-" { "-" } else { "" };
         i64::from_str_radix(&format!("{sign}{digits}"), radix).map_err(|_| Fault::Number)
     }
@@ -217,8 +217,8 @@ impl<'a> Scanner<'a> {
     }
 
     fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), Fault> {
-        let letter = self.next().ok_or(Fault::Unterminated)?;
-        let plain = match letter {
+        let code = self.next().ok_or(Fault::Unterminated)?;
+        let plain = match code {
             b'a' => 7,
             b'b' => 8,
             b'f' => 12,
@@ -226,17 +226,17 @@ impl<'a> Scanner<'a> {
             b'r' => b'\r',
             b't' => b'\t',
             b'v' => 11,
-            b'\\' | b'"' | b'\'' => letter,
+            b'\\' | b'"' | b'\'' => code,
             b'x' => u8::try_from(self.digits(2, 16)?).map_err(|_| Fault::Character)?,
             b'0'..=b'3' => {
-                let high = u32::from(letter.saturating_sub(b'0')).saturating_mul(64);
+                let high = u32::from(code.saturating_sub(b'0')).saturating_mul(64);
                 let byte = high.saturating_add(self.digits(2, 8)?);
                 u8::try_from(byte).map_err(|_| Fault::Character)?
             }
             b'u' | b'U' => {
-                let length = if letter == b'u' { 4 } else { 8 };
-                let letter = char::from_u32(self.digits(length, 16)?).ok_or(Fault::Character)?;
-                text.extend(letter.encode_utf8(&mut [0; 4]).bytes());
+                let length = if code == b'u' { 4 } else { 8 };
+                let c = char::from_u32(self.digits(length, 16)?).ok_or(Fault::Character)?;
+                text.extend(c.encode_utf8(&mut [0; 4]).bytes());
                 return Ok(());
             }
             _ => return Err(Fault::Character),

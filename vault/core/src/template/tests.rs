@@ -24,7 +24,7 @@ fn filled_on(slot: u64, text: &str) -> Result<String, Fault> {
         os: "linux",
         architecture: "x86_64",
     };
-    let mut answers = |asked: TemplateLookup, name: &str| match (asked, name) {
+    let mut resolver = |lookup: TemplateLookup, name: &str| match (lookup, name) {
         (TemplateLookup::Value(Class::Secret), "password") => {
             Some(b"pass\"word {{.Task.ID}}".to_vec())
         }
@@ -33,10 +33,10 @@ fn filled_on(slot: u64, text: &str) -> Result<String, Fault> {
         _ => None,
     };
     let template = Template::parse(text.as_bytes()).map_err(|error| error.fault)?;
-    let filled = template
-        .render(&subject, Some(&mut answers), &WorkBudget::default())
+    let rendered = template
+        .render(&subject, Some(&mut resolver), &WorkBudget::default())
         .map_err(|error| error.fault)?;
-    Ok(filled.into_iter().map(char::from).collect())
+    Ok(rendered.into_iter().map(char::from).collect())
 }
 
 fn filled(text: &str) -> Result<String, Fault> {
@@ -170,15 +170,15 @@ fn errors_do_not_quote_the_template() {
 #[test]
 fn depth_token_and_work_limits_are_enforced() {
     let nested = |open: &str, close: &str, times| open.repeat(times) + "1" + &close.repeat(times);
-    let within = |times| format!("{{{{{}}}}}", nested("(", ")", times));
-    assert_eq!(filled(&within(TEMPLATE_DEPTH_MAX)), Ok("1".to_owned()));
-    assert_eq!(filled(&within(30_000)), Err(Fault::Deep));
+    let nested_parens = |times| format!("{{{{{}}}}}", nested("(", ")", times));
+    assert_eq!(filled(&nested_parens(TEMPLATE_DEPTH_MAX)), Ok("1".to_owned()));
+    assert_eq!(filled(&nested_parens(30_000)), Err(Fault::Deep));
     assert_eq!(filled(&"{{1}}".repeat(32_768)).map(|text| text.len()), Ok(32_768));
     assert_eq!(filled(&"{{1}}".repeat(32_769)), Err(Fault::Tokens));
     assert_eq!(filled(&format!("{{{{{}}}}}", "1 ".repeat(70_000))), Err(Fault::Tokens));
-    let within = |times| nested("{{if 1}}", "{{end}}", times);
-    assert_eq!(filled(&within(TEMPLATE_DEPTH_MAX - 1)), Ok("1".to_owned()));
-    assert_eq!(filled(&within(10_000)), Err(Fault::Deep));
+    let nested_ifs = |times| nested("{{if 1}}", "{{end}}", times);
+    assert_eq!(filled(&nested_ifs(TEMPLATE_DEPTH_MAX - 1)), Ok("1".to_owned()));
+    assert_eq!(filled(&nested_ifs(10_000)), Err(Fault::Deep));
     let chain = "{{if 0}}".to_owned() + &"{{else if 0}}".repeat(10_000) + "{{end}}";
     assert_eq!(filled(&chain), Err(Fault::Deep));
     for (text, expected) in [

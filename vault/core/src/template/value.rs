@@ -51,8 +51,8 @@ impl Value {
     pub(super) fn field(&self, name: &str) -> Result<Self, Fault> {
         match self {
             Self::Record(fields) => {
-                let found = fields.iter().find(|(field, _)| *field == name);
-                found.map(|(_, value)| value.clone()).ok_or(Fault::Field)
+                let entry = fields.iter().find(|(field, _)| *field == name);
+                entry.map(|(_, value)| value.clone()).ok_or(Fault::Field)
             }
             Self::Map(map) => map.get(name).cloned().ok_or(Fault::Label),
             Self::Nil | Self::Bool(_) | Self::Number(_) | Self::Text(_) => Err(Fault::Field),
@@ -67,8 +67,8 @@ impl Value {
             Self::Text(text) => out.extend(text.iter()),
             Self::Map(map) => {
                 out.extend(b"map[");
-                for (count, (key, value)) in map.iter().enumerate() {
-                    part(count, out);
+                for (index, (key, value)) in map.iter().enumerate() {
+                    part(index, out);
                     out.extend(key.as_bytes());
                     out.push(b':');
                     value.print(out);
@@ -77,8 +77,8 @@ impl Value {
             }
             Self::Record(fields) => {
                 out.push(b'{');
-                for (count, (_, value)) in fields.iter().enumerate() {
-                    part(count, out);
+                for (index, (_, value)) in fields.iter().enumerate() {
+                    part(index, out);
                     value.print(out);
                 }
                 out.push(b'}');
@@ -88,8 +88,8 @@ impl Value {
 }
 
 /// Writes a space before every item except the first.
-fn part(count: usize, out: &mut Vec<u8>) {
-    if count > 0 {
+fn part(index: usize, out: &mut Vec<u8>) {
+    if index > 0 {
         out.push(b' ');
     }
 }

@@ -31,8 +31,8 @@ impl Turns {
     ) -> Option<&'a QueuedEvent> {
         let rank = |event: &'a QueuedEvent| self.events.iter().map(move |old| likeness(old, event));
         events
-            .filter(|event| self.buckets.get(&event.source).is_none_or(|one| one.left(secs) > 0))
-            .min_by(|one, other| rank(one).cmp(rank(other)))
+            .filter(|event| self.buckets.get(&event.source).is_none_or(|bucket| bucket.left(secs) > 0))
+            .min_by(|left, right| rank(left).cmp(rank(right)))
     }
 
     /// Records that an event is about to be sent.
@@ -66,8 +66,8 @@ impl Turns {
 }
 
 /// Returns the length of the sources' common prefix, and whether the events are the same.
-fn likeness(one: &QueuedEvent, other: &QueuedEvent) -> (usize, bool) {
-    let pairs = one.source.bytes().zip(other.source.bytes()).take(SOURCE_BYTES_COMPARED);
+fn likeness(left: &QueuedEvent, right: &QueuedEvent) -> (usize, bool) {
+    let pairs = left.source.bytes().zip(right.source.bytes()).take(SOURCE_BYTES_COMPARED);
     let shared = pairs.take_while(|(left, right)| left.eq_ignore_ascii_case(right));
-    (shared.count(), one.message.id() == other.message.id())
+    (shared.count(), left.message.id() == right.message.id())
 }

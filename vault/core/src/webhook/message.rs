@@ -35,17 +35,17 @@ impl Message {
     }
 
     /// Creates the message of `coffer webhook test`.
-    pub fn test(cluster: ClusterId, at: Timestamp) -> Self {
-        Self::new(cluster, at, "test", "This is a test of the webhook.", &json!({}))
+    pub fn test(cluster: ClusterId, time: Timestamp) -> Self {
+        Self::new(cluster, time, "test", "This is a test of the webhook.", &json!({}))
     }
 
     pub(crate) fn access_requested(
         cluster: ClusterId,
-        at: Timestamp,
+        time: Timestamp,
         id: ObjectId,
-        wanted: &RequestedGrant,
+        requested: &RequestedGrant,
     ) -> Self {
-        let RequestedGrant { subject, role, names, duration_secs, reason } = wanted;
+        let RequestedGrant { subject, role, names, duration_secs, reason } = requested;
         let duration = format_duration(*duration_secs);
         let reason = reason.as_str();
         let text = format!(
@@ -59,23 +59,23 @@ impl Message {
             "duration_seconds": duration_secs,
             "reason": reason,
         });
-        Self::new(cluster, at, "access.requested", &text, &data)
+        Self::new(cluster, time, "access.requested", &text, &data)
     }
 
     pub(crate) fn rotation_failed(
         cluster: ClusterId,
-        at: Timestamp,
+        time: Timestamp,
         secret: &str,
         reason: &str,
     ) -> Self {
         let text = format!("Secret {secret} could not be rotated: {}", one_line(reason));
         let data = json!({ "secret": secret, "reason": one_line(reason) });
-        Self::new(cluster, at, "rotation.failed", &text, &data)
+        Self::new(cluster, time, "rotation.failed", &text, &data)
     }
 
     pub(super) fn new(
         cluster: ClusterId,
-        at: Timestamp,
+        time: Timestamp,
         kind: &str,
         text: &str,
         data: &Value,
@@ -83,7 +83,7 @@ impl Message {
         let cluster = cluster.to_string();
         let body = json!({
             "type": kind,
-            "timestamp": at.to_string(),
+            "timestamp": time.to_string(),
             "cluster": cluster,
             "text": format!("[Coffer {cluster:.8}] {}", escaped(shortened(text))),
             "mrkdwn": false,
@@ -116,14 +116,14 @@ fn shortened(text: &str) -> &str {
 /// both, and services that imitate it use `@name` and Markdown.
 fn escaped(text: &str) -> String {
     let mut escaped = String::new();
-    for letter in text.chars() {
-        match letter {
+    for c in text.chars() {
+        match c {
             '&' => escaped.push_str("&amp;"),
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '@' if !escaped.ends_with(char::is_alphanumeric) => escaped.push_str("@\u{200b}"),
             '(' if escaped.ends_with(']') => escaped.push_str(" ("),
-            _ => escaped.push(letter),
+            _ => escaped.push(c),
         }
     }
     escaped

@@ -70,8 +70,8 @@ impl Outbox {
     ) {
         self.follow(webhook, term);
         self.check_secs = secs.saturating_add(CHECK_SECS);
-        let now = Observation { cluster, facts, secs };
-        self.own.observe(leaderless_warnings(facts), &now);
+        let observation = Observation { cluster, facts, secs };
+        self.own.observe(leaderless_warnings(facts), &observation);
         let Some(term) = term.filter(|_| facts.has_leader) else { return };
         // Until a read succeeds, a new leader may not know everything that its predecessor has
         // sent.
@@ -89,7 +89,7 @@ impl Outbox {
         // That list merges identical warnings of several managers, but each ends on its own.
         warnings.extend(own_warnings(facts));
         warnings.extend_from_slice(&facts.peer_warnings);
-        leadership.warnings.observe(warnings, &now);
+        leadership.warnings.observe(warnings, &observation);
     }
 
     /// Returns the message to send now, if there is one.
@@ -97,13 +97,13 @@ impl Outbox {
         if secs < self.retry_secs {
             return None;
         }
-        if let Some(own) = self.own.next_message() {
-            return Some(own.clone());
+        if let Some(message) = self.own.next_message() {
+            return Some(message.clone());
         }
         let Leadership { warnings, turns, progress, prefers_event, .. } =
             self.leadership.as_mut()?;
         let events =
-            webhook.queue.iter().filter(|one| !progress.finished.contains(one.message.id()));
+            webhook.queue.iter().filter(|event| !progress.finished.contains(event.message.id()));
         let warning = warnings.next_message();
         let event = turns.next_event(events, secs).filter(|_| *prefers_event || warning.is_none());
         *prefers_event = event.is_none();
@@ -125,10 +125,10 @@ impl Outbox {
             return self.failed(reason, secs);
         }
         self.failures = 0;
-        let is_own = self.own.finish(message);
+        let is_local = self.own.finish(message);
         let Some(leadership) = &mut self.leadership else { return };
         let progress = &mut leadership.progress;
-        let is_warning = is_own || leadership.warnings.finish(message);
+        let is_warning = is_local || leadership.warnings.finish(message);
         if !is_warning {
             leadership.turns.finish(secs);
             progress.finished.insert(message.id().to_owned());

@@ -260,7 +260,7 @@ fn full_queue_drops_only_the_busiest_prefix() {
         webhook.enqueue(event(&name), Timestamp::default());
     }
     assert_eq!((webhook.queue.len(), webhook.status.dropped), (QUEUE_EVENTS_MAX, 44));
-    assert_eq!(webhook.queue.iter().filter(|one| one.source == "shop-db").count(), 10);
+    assert_eq!(webhook.queue.iter().filter(|event| event.source == "shop-db").count(), 10);
 }
 
 #[test]
@@ -288,11 +288,11 @@ fn unsafe_endpoints_are_rejected() {
         ("http://127.0.0.1:80/", KEY, "pem", Some(EndpointError::Ca)),
         ("https://chat.example/", "whsec_AAAA", "", Some(EndpointError::Key)),
     ] {
-        let stored = Endpoint::parse(url, key, ca).map(|one| one.to_plaintext());
+        let stored = Endpoint::parse(url, key, ca).map(|endpoint| endpoint.to_plaintext());
         let opened = stored.map(|value| Endpoint::from_plaintext(&value).unwrap().to_plaintext());
         let text = format!("{url}\n{key}\n{ca}").into_bytes();
         assert_eq!(
-            opened.map(|one| one.expose().to_vec()),
+            opened.map(|plaintext| plaintext.expose().to_vec()),
             expected.map_or(Ok(text), Err),
             "{url}"
         );

@@ -80,7 +80,7 @@ impl Tracker {
             ends_secs: secs.saturating_add(TAKEOVER_SECS + END_SECS),
             ..TrackedWarning::new(secs)
         };
-        Self(reported.iter().map(|(id, one)| (id.clone(), tracked(one))).collect())
+        Self(reported.iter().map(|(id, warning)| (id.clone(), tracked(warning))).collect())
     }
 
     /// Takes the active warnings, urgent ones first, and prepares the messages that are due.
@@ -92,8 +92,8 @@ impl Tracker {
         }
         self.0.retain(|id, tracked| {
             // A manager that does not respond cannot say whether it still has a problem.
-            let mut silent = now.facts.managers.iter().filter(|one| one.has_missed_call);
-            if silent.any(|one| id.ends_with(&format!("/{}", one.hostname))) {
+            let mut silent = now.facts.managers.iter().filter(|manager| manager.has_missed_call);
+            if silent.any(|manager| id.ends_with(&format!("/{}", manager.hostname))) {
                 tracked.ends_secs = now.secs.saturating_add(END_SECS);
             }
             tracked.advance(id, now);
@@ -108,22 +108,22 @@ impl Tracker {
 
     /// Returns the pending message that has waited longest.
     pub(super) fn next_message(&self) -> Option<&Message> {
-        let pending = self.0.values().filter_map(|one| one.pending.as_ref());
-        pending.min_by_key(|one| one.queued_secs).map(|one| &one.message)
+        let pending = self.0.values().filter_map(|tracked| tracked.pending.as_ref());
+        pending.min_by_key(|pending| pending.queued_secs).map(|pending| &pending.message)
     }
 
     /// Lets the other pending messages go first.
     pub(super) fn postpone(&mut self, message: &Message, secs: u64) {
-        let mut pending = self.0.values_mut().filter_map(|one| one.pending.as_mut());
-        if let Some(one) = pending.find(|one| one.message == *message) {
-            one.queued_secs = secs.saturating_add(1);
+        let mut pending = self.0.values_mut().filter_map(|tracked| tracked.pending.as_mut());
+        if let Some(pending) = pending.find(|pending| pending.message == *message) {
+            pending.queued_secs = secs.saturating_add(1);
         }
     }
 
     /// Marks a message as sent, and returns whether it was pending here.
     pub(super) fn finish(&mut self, message: &Message) -> bool {
         for tracked in self.0.values_mut() {
-            if let Some(sent) = tracked.pending.take_if(|one| one.message == *message) {
+            if let Some(sent) = tracked.pending.take_if(|pending| pending.message == *message) {
                 tracked.reported = sent.result;
                 return true;
             }
@@ -132,7 +132,7 @@ impl Tracker {
     }
 
     pub(super) fn reported(&self) -> BTreeMap<String, ReportedWarning> {
-        self.0.iter().filter_map(|(id, one)| Some((id.clone(), one.reported.clone()?))).collect()
+        self.0.iter().filter_map(|(id, tracked)| Some((id.clone(), tracked.reported.clone()?))).collect()
     }
 }
 
@@ -256,7 +256,7 @@ fn sample<'a>(sorted: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
     let mut ranked = Vec::new();
     let mut previous = "";
     for name in sorted {
-        let shared = name.bytes().zip(previous.bytes()).take_while(|(one, other)| one == other);
+        let shared = name.bytes().zip(previous.bytes()).take_while(|(a, b)| a == b);
         ranked.push((shared.count(), name.as_str()));
         previous = name;
     }

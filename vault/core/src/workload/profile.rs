@@ -262,8 +262,8 @@ impl Profile {
             None => Ok(widest),
             Some(usage) if usage == widest || widest.includes(usage) && !is_spiffe => Ok(usage),
             Some(usage) => {
-                let [asked, allowed] = [usage, widest].map(|one| format!("use={}", one.as_str()));
-                Err(self.refuse(&asked, &allowed))
+                let [requested, allowed] = [usage, widest].map(|usage| format!("use={}", usage.as_str()));
+                Err(self.refuse(&requested, &allowed))
             }
         }
     }
@@ -293,7 +293,7 @@ impl Profile {
 
     fn common_name(&self, request: &CertificateRequest) -> Result<Option<String>, AccessRefusal> {
         let first_dns = request.names.iter().find(|name| matches!(name, Name::Dns(_)));
-        let (name, needed) = match self.spec.common_name.as_str() {
+        let (name, requirement) = match self.spec.common_name.as_str() {
             "" => return Ok(None),
             "first-dns" => {
                 (first_dns.map(ToString::to_string), "a first DNS name of at most 64 bytes")
@@ -302,7 +302,7 @@ impl Profile {
             fixed => return Ok(Some(fixed.to_owned())),
         };
         match name.filter(|name| name.len() <= COMMON_NAME_BYTES_MAX) {
-            None => invalid(format!("profile {} needs {needed} for the common name", self.name())),
+            None => invalid(format!("profile {} needs {requirement} for the common name", self.name())),
             name => Ok(name),
         }
     }
@@ -317,13 +317,13 @@ impl Profile {
             }
         };
         let address = |text: &String| text.replace(NODE_ADDRESS, "the address of a task's node");
-        let all = self.spec.dns.iter().map(describe).chain(self.spec.ip.iter().map(address));
-        crate::health::first_of(&all.collect::<Vec<_>>(), PATTERNS_SHOWN)
+        let descriptions = self.spec.dns.iter().map(describe).chain(self.spec.ip.iter().map(address));
+        crate::health::first_of(&descriptions.collect::<Vec<_>>(), PATTERNS_SHOWN)
     }
 
-    fn refuse(&self, asked: &str, allowed: &str) -> AccessRefusal {
+    fn refuse(&self, requested: &str, allowed: &str) -> AccessRefusal {
         RefusalKind::Denied.because(format!(
-            "profile {} does not allow {asked}; it allows {allowed}. Choose another profile, or have an admin create one: coffer cert profile --help",
+            "profile {} does not allow {requested}; it allows {allowed}. Choose another profile, or have an admin create one: coffer cert profile --help",
             self.name()
         ))
     }

@@ -73,11 +73,11 @@ impl Record {
     /// Returns a window between half and two thirds of the lifetime. The random serial number
     /// determines its position, which spreads out the renewal of certificates issued together.
     pub fn renewal_window(&self) -> Range<u64> {
-        let life = self.expiry_secs.saturating_sub(self.issued_secs);
+        let lifetime = self.expiry_secs.saturating_sub(self.issued_secs);
         let random = self.serial.bytes().last_chunk().copied().map_or(0, u64::from_be_bytes);
-        let offset = (life / 2).saturating_add(random.checked_rem(life / 7).unwrap_or(0));
+        let offset = (lifetime / 2).saturating_add(random.checked_rem(lifetime / 7).unwrap_or(0));
         let start = self.issued_secs.saturating_add(offset.max(RENEWAL_MIN_SECS));
-        start..start.saturating_add((life / 42).max(1))
+        start..start.saturating_add((lifetime / 42).max(1))
     }
 
     /// Returns whether less than a quarter of the lifetime is left.
@@ -108,10 +108,10 @@ impl Record {
     /// a crash loop would block their renewals until its certificates had expired.
     fn evictable_for(&self) -> impl Iterator<Item = String> {
         let is_unused = self.is_replaced && self.revoked.is_none() && !self.is_archived;
-        let request = Some(&self.request).filter(|one| is_unused && one.holder.service().is_some());
+        let request = Some(&self.request).filter(|request| is_unused && request.holder.service().is_some());
         let names = request
             .into_iter()
-            .flat_map(|one| one.account().into_iter().chain([one.owner.clone()]));
+            .flat_map(|request| request.account().into_iter().chain([request.owner.clone()]));
         names.filter(|name| !name.is_empty())
     }
 
@@ -126,18 +126,18 @@ impl Record {
         if self.is_archived {
             return vec![(Total::Archived, usize::MAX)];
         }
-        let mut all = vec![(Total::Issuer(self.issuer), usize::MAX)];
+        let mut totals = vec![(Total::Issuer(self.issuer), usize::MAX)];
         if let Holder::Acme { account, .. } = self.request.holder {
-            all.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
+            totals.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
         }
-        all.extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
+        totals.extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
         if !self.request.owner.is_empty() {
-            all.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));
-            all.push((Total::Tenants, TENANT_RECORD_BYTES_MAX));
+            totals.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));
+            totals.push((Total::Tenants, TENANT_RECORD_BYTES_MAX));
         }
-        all.extend(self.evictable_for().map(|name| (Total::Evictable(name), usize::MAX)));
-        all.push((Total::Unexpired, RECORD_BYTES_MAX));
-        all
+        totals.extend(self.evictable_for().map(|name| (Total::Evictable(name), usize::MAX)));
+        totals.push((Total::Unexpired, RECORD_BYTES_MAX));
+        totals
     }
 }
 
@@ -173,23 +173,23 @@ impl Records {
     /// Returns the records after a position, ordered by expiry.
     pub fn after(&self, position: Option<(u64, Serial)>) -> impl Iterator<Item = &Arc<Record>> {
         let range = (position.map_or(Unbounded, Excluded), Unbounded);
-        let all = self.archived.range(range).chain(self.unexpired.range(range));
-        all.filter_map(|(_, serial)| self.get(*serial))
+        let positions = self.archived.range(range).chain(self.unexpired.range(range));
+        positions.filter_map(|(_, serial)| self.get(*serial))
     }
 
     /// Returns the records whose serial numbers start with these lowercase hexadecimal digits.
     pub fn with_prefix(&self, digits: &str) -> impl Iterator<Item = &Arc<Record>> {
         let [first, last] = [format!("{digits:0<40}"), format!("{digits:f<40}")];
         let bounds = Serial::parse(&first).zip(Serial::parse(&last)).into_iter();
-        bounds.flat_map(|(first, last)| self.by_serial.range(first..=last)).map(|(_, one)| one)
+        bounds.flat_map(|(first, last)| self.by_serial.range(first..=last)).map(|(_, record)| record)
     }
 
     /// Returns the entries for a signing CA's revocation list.
     pub fn revoked_by(&self, issuer: ObjectId) -> impl Iterator<Item = Revocation> {
         let records = self.revoked.iter().filter_map(|serial| self.get(*serial));
         records
-            .filter(move |one| [issuer, ANY_ISSUER].contains(&one.issuer))
-            .filter_map(|one| one.revoked)
+            .filter(move |record| [issuer, ANY_ISSUER].contains(&record.issuer))
+            .filter_map(|record| record.revoked)
     }
 
     pub fn unexpired_count(&self) -> usize {
@@ -242,8 +242,8 @@ impl Records {
 
     /// Marks the certificates of a task that is gone as replaced.
     pub(crate) fn forget_task(&mut self, task: TaskId) {
-        let own = self.of_tasks.range((task, ObjectId::LEAST)..).take_while(|(at, _)| at.0 == task);
-        for serial in own.map(|(_, serial)| *serial).collect::<Vec<_>>() {
+        let serials = self.of_tasks.range((task, ObjectId::LEAST)..).take_while(|(key, _)| key.0 == task);
+        for serial in serials.map(|(_, serial)| *serial).collect::<Vec<_>>() {
             self.mark_replaced(serial);
         }
     }
@@ -265,7 +265,7 @@ impl Records {
     }
 
     pub(crate) fn update(&mut self, serial: Serial, change: impl FnOnce(&mut Record)) {
-        if let Some(mut record) = self.get(serial).map(|known| Record::clone(known)) {
+        if let Some(mut record) = self.get(serial).map(|existing| Record::clone(existing)) {
             change(&mut record);
             self.insert(record);
         }
@@ -302,8 +302,8 @@ impl Records {
 
     fn next_to_evict(&self, total: &Total) -> Option<Serial> {
         let Total::Of(name) = total else { return None };
-        let mut own = self.evictable.range((name.clone(), 0)..=(name.clone(), u64::MAX));
-        own.next().map(|(_, serial)| *serial)
+        let mut serials = self.evictable.range((name.clone(), 0)..=(name.clone(), u64::MAX));
+        serials.next().map(|(_, serial)| *serial)
     }
 
     fn next_to_archive(&self, now_secs: u64) -> Option<Serial> {
@@ -331,7 +331,7 @@ impl Records {
         for (total, _) in record.totals() {
             match self.used(&total).saturating_sub(record.memory_bytes()) {
                 0 => self.bytes.remove(&total),
-                left => self.bytes.insert(total, left),
+                remaining => self.bytes.insert(total, remaining),
             };
         }
         for name in record.evictable_for() {

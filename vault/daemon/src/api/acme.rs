@@ -51,7 +51,7 @@ impl Acme for Daemon {
         request: Request<v1::AcmeRequest>,
     ) -> Result<Response<v1::AcmeResponse>, Status> {
         // A direct caller could claim any URL, and so relay a request signed for another server.
-        if request.extensions().get::<Peer>().is_none_or(|it| it.proof != Some(Proof::Anonymous)) {
+        if request.extensions().get::<Peer>().is_none_or(|peer| peer.proof != Some(Proof::Anonymous)) {
             return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
         }
         let context = request_context(&request, &[])?;
@@ -82,11 +82,11 @@ impl Acme for Daemon {
 fn resource(reply: AcmeReply) -> Option<Resource> {
     Some(match reply {
         AcmeReply::NewAccount(new, binding) => account(&new, binding),
-        AcmeReply::Account(known) => account(&known, String::new()),
+        AcmeReply::Account(existing) => account(&existing, String::new()),
         AcmeReply::Orders(ids) => {
             Resource::Orders(v1::AcmeOrders { ids: ids.iter().map(ToString::to_string).collect() })
         }
-        AcmeReply::NewOrder(one) | AcmeReply::Order(one) => order(&one),
+        AcmeReply::NewOrder(acme_order) | AcmeReply::Order(acme_order) => order(&acme_order),
         AcmeReply::Authorization(order, position) => {
             Resource::Authorization(v1::AcmeAuthorization {
                 identifier: order.contents.identifiers.get(usize::from(position)).map(identifier),
@@ -130,12 +130,12 @@ fn identifier(Identifier { kind, value }: &Identifier) -> v1::AcmeIdentifier {
 
 fn of_problem(problem: Problem) -> Status {
     let (kind, http_status) = problem.kind.parts();
-    let subproblems = problem.subproblems.iter().map(|(name, one)| v1::AcmeSubproblem {
-        kind: one.kind.parts().0.to_owned(),
-        detail: one.detail.clone(),
+    let subproblems = problem.subproblems.iter().map(|(name, subproblem)| v1::AcmeSubproblem {
+        kind: subproblem.kind.parts().0.to_owned(),
+        detail: subproblem.detail.clone(),
         identifier: Some(identifier(name)),
     });
-    let algorithms = Algorithm::ALL.iter().map(|one| one.as_str().to_owned());
+    let algorithms = Algorithm::ALL.iter().map(|algorithm| algorithm.as_str().to_owned());
     let details = v1::AcmeProblem {
         kind: kind.to_owned(),
         http_status,

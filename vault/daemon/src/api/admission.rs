@@ -53,9 +53,9 @@ pub(super) async fn admit(
     call: Call,
     freshness: Freshness,
 ) -> Result<Admission, Status> {
-    let who = call.who();
+    let rule = call.who();
     let is_remote = actor.caller == Some(Caller::Remote);
-    let manager = match (daemon.manager(), who) {
+    let manager = match (daemon.manager(), rule) {
         (_, CallRule::Socket | CallRule::Login) => return Ok(Admission::default()),
         (Ok(manager), _) => manager,
         // This node cannot read role bindings. These calls only report on the local machine, and
@@ -63,9 +63,9 @@ pub(super) async fn admit(
         (Err(_), _) if !is_remote && is_node_local(call) => return Ok(Admission::default()),
         (Err(error), _) => return Err(error.into()),
     };
-    let judged = |newest| {
+    let check_rights = |newest| {
         let rights = manager.rights_now(Some(actor));
-        Admission { refused: require(&rights, who).or_status().err(), rights, newest }
+        Admission { refused: require(&rights, rule).or_status().err(), rights, newest }
     };
     // These calls can be allowed based on local state, because they read nothing and are
     // authorized again when they are applied.
@@ -78,27 +78,27 @@ pub(super) async fn admit(
             | Call::ConfigsCreate
             | Call::CertsSign
     ) {
-        let quick = judged(None);
-        if quick.refused.is_none() {
-            return Ok(quick);
+        let admission = check_rights(None);
+        if admission.refused.is_none() {
+            return Ok(admission);
         }
     }
-    let answers_alone =
+    let allows_stale =
         matches!(call, Call::SwarmStatus | Call::MonitorHeartbeats | Call::MonitorOverview)
             || call == Call::ConsulStatusDescribe
             || can_block(call) && freshness == Freshness::Own
             || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
-    let newest = if answers_alone {
+    let newest = if allows_stale {
         // Box this rare path, so that it does not enlarge every call's future.
-        let waited = Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
-        waited.ok().and_then(Result::ok)
+        let caught_up = Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
+        caught_up.ok().and_then(Result::ok)
     } else {
         // Yield first, so that calls that arrived together can share one request to Raft, which
         // runs on another thread.
         tokio::task::yield_now().await;
         Some(manager.catch_up().await?)
     };
-    Ok(judged(newest))
+    Ok(check_rights(newest))
 }
 
 /// Returns whether workers and locked managers also serve this call.
@@ -106,14 +106,14 @@ fn is_node_local(call: Call) -> bool {
     matches!(call, Call::SwarmStatus | Call::AuditQuery | Call::AuditVerify)
 }
 
-fn require(rights: &Rights, who: CallRule) -> Result<(), AccessRefusal> {
-    match who {
+fn require(rights: &Rights, rule: CallRule) -> Result<(), AccessRefusal> {
+    match rule {
         CallRule::Right(verb, kind) => rights.require_some(verb, kind),
-        CallRule::Admin(why) => rights.require_login().and_then(|()| {
+        CallRule::Admin(reason) => rights.require_login().and_then(|()| {
             rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cluster)).map_err(|_| {
-                let who =
+                let allowed =
                     if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
-                RefusalKind::Denied.because(format!("only {who} may do this: {why}. Retry as root"))
+                RefusalKind::Denied.because(format!("only {allowed} may do this: {reason}. Retry as root"))
             })
         }),
         CallRule::Authenticated => rights.require_login(),
@@ -176,8 +176,8 @@ impl Reader {
         if self.actor.caller.is_some_and(Caller::owns_daemon) {
             return source;
         }
-        Box::pin(stream::unfold(Some((source, self, require)), async |open| {
-            let (mut source, mut reader, require) = open?;
+        Box::pin(stream::unfold(Some((source, self, require)), async |state| {
+            let (mut source, mut reader, require) = state?;
             let next = reader.next_allowed(&mut source, &require).await?;
             let rest = next.is_ok().then_some((source, reader, require));
             Some((next, rest))
@@ -193,7 +193,7 @@ impl Reader {
             let next = timeout(RECHECK_INTERVAL, source.next()).await;
             let confirmed = self.require_majority().await;
             match (confirmed.and_then(|()| require(&self.rights()).or_status()), next) {
-                (Err(refused), _) => return Some(Err(refused)),
+                (Err(status), _) => return Some(Err(status)),
                 (Ok(()), Ok(next)) => return next,
                 (Ok(()), Err(_)) => {}
             }

@@ -52,12 +52,12 @@ fn terms(call: Call) -> CallLimits {
         }
         _ => CALL_KIB,
     };
-    let longest = match call {
+    let max_bytes = match call {
         Call::AcmeSubmit => ACME_BYTES_MAX,
         _ if call.who() == CallRule::Login => LOGIN_BYTES_MAX,
         _ => REQUEST_BYTES_MAX,
     };
-    CallLimits { longest, least_kib, is_prompt: true }
+    CallLimits { longest: max_bytes, least_kib, is_prompt: true }
 }
 
 /// A tower layer that wraps services in the gate.
@@ -112,52 +112,52 @@ where
 
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         // Move the service that was polled ready into the call, and keep the clone.
-        let fresh = self.inner.clone();
-        let mut inner = std::mem::replace(&mut self.inner, fresh);
+        let clone = self.inner.clone();
+        let mut inner = std::mem::replace(&mut self.inner, clone);
         let gate = self.gate.clone();
-        let mut visit = CallAudit::of(&gate.daemon, &request);
-        let paces = visit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
+        let mut audit = CallAudit::of(&gate.daemon, &request);
+        let paces = audit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
-        let changes_role = visit
+        let changes_role = audit
             .call
             .is_some_and(|call| matches!(call.who(), CallRule::Socket | CallRule::Root(_)));
-        let main = changes_role.then(|| gate.main.clone());
-        let answer: ResponseFuture = Box::pin(async move {
+        let main_runtime = changes_role.then(|| gate.main.clone());
+        let future: ResponseFuture = Box::pin(async move {
             let is_one_change = is_one_change(request.uri().path());
-            let (request, reserved) = match gate.authorize(&mut visit, request).await {
+            let (request, reservation) = match gate.authorize(&mut audit, request).await {
                 Ok(admitted) => admitted,
-                Err(refused) => {
-                    let response = refused.into_http();
-                    visit.record(&gate.daemon, &response);
+                Err(status) => {
+                    let response = status.into_http();
+                    audit.record(&gate.daemon, &response);
                     return Ok(response);
                 }
             };
-            let protection = visit.call.filter(|call| !is_cancellable(*call));
+            let protection = audit.call.filter(|call| !is_cancellable(*call));
             let protection = protection.map(|_| gate.daemon.completions.clone());
             // The deadline, audit record and quota still apply if the client disconnects.
-            let answer = async move {
+            let future = async move {
                 let denied = request.extensions().get::<Denied>().cloned();
                 let response = with_deadline(inner.call(request), is_one_change).await?;
                 let response = denied.map_or(response, |Denied(status)| status.into_http());
-                visit.record(&gate.daemon, &response);
-                Ok(match reserved {
-                    Some(reserved) => quota::meter_response(response, reserved).await,
+                audit.record(&gate.daemon, &response);
+                Ok(match reservation {
+                    Some(reservation) => quota::meter_response(response, reservation).await,
                     None => response,
                 })
             };
             match protection {
-                Some(completions) => completions.protect(answer).await,
-                None => answer.await,
+                Some(completions) => completions.protect(future).await,
+                None => future.await,
             }
         });
-        let Some([of_call, of_body]) = paces else { return answer };
-        if let Some(main) = main {
-            let lost = |_| Ok(Status::internal("the call was canceled").into_http());
+        let Some([call_pace, body_pace]) = paces else { return future };
+        if let Some(runtime) = main_runtime {
+            let on_canceled = |_| Ok(Status::internal("the call was canceled").into_http());
             return Box::pin(
-                async move { main.spawn(of_call.run(answer)).await.unwrap_or_else(lost) },
+                async move { runtime.spawn(call_pace.run(future)).await.unwrap_or_else(on_canceled) },
             );
         }
-        Box::pin(async move { Ok(quota::paced(of_call.run(answer).await?, of_body)) })
+        Box::pin(async move { Ok(quota::paced(call_pace.run(future).await?, body_pace)) })
     }
 }
 
@@ -166,16 +166,16 @@ impl GateLayer {
     /// quota, except for the daemon's own user.
     async fn authorize(
         &self,
-        visit: &mut CallAudit,
+        audit: &mut CallAudit,
         request: Request<Body>,
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
-        let call = visit.call.ok_or_else(errors::no_such_call)?;
-        let actor = &visit.admitted.actor;
+        let call = audit.call.ok_or_else(errors::no_such_call)?;
+        let actor = &audit.admitted.actor;
         // Calls for nodes are only served on the node port.
         if actor.caller.is_none_or(|caller| !may(caller, call)) {
             return Err(Status::permission_denied(match (call.who(), actor.caller) {
-                (CallRule::Root(why), Some(Caller::Operator)) => {
-                    format!("only root may do this: {why}. Retry as root")
+                (CallRule::Root(reason), Some(Caller::Operator)) => {
+                    format!("only root may do this: {reason}. Retry as root")
                 }
                 (CallRule::Root(_) | CallRule::Socket, Some(Caller::Remote)) => {
                     "this cannot be done from another machine: run it on the node itself".to_owned()
@@ -185,21 +185,21 @@ impl GateLayer {
         }
         // A connection that was opened without a session may only log in, even after the login
         // succeeds. It still has the quota of an unauthenticated caller and is audited as one.
-        if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != CallRule::Login {
+        if matches!(audit.key, Some(LimitKey::Address(_))) && call.who() != CallRule::Login {
             return Err(Status::unauthenticated(
                 "you are not logged in, or your login has expired: run coffer login",
             ));
         }
         let (mut head, mut body) = request.into_parts();
         let mut freshness = read_consistency::read(call, &head.headers)?;
-        let mut reserved = None;
-        if let Some(key) = visit.key {
-            let (metered, reservation) = self.quotas.meter(key, terms(call), body)?;
-            (body, reserved) = (metered, Some(reservation));
-            let Admission { rights, newest, refused } =
+        let mut reservation = None;
+        if let Some(key) = audit.key {
+            let (metered, new_reservation) = self.quotas.meter(key, terms(call), body)?;
+            (body, reservation) = (metered, Some(new_reservation));
+            let Admission { rights, newest: newest_index, refused: denial } =
                 admit(&self.daemon, actor, call, freshness).await?;
-            visit.rights = rights;
-            match refused {
+            audit.rights = rights;
+            match denial {
                 // Defer the denial until the handler has recorded the requested secrets for the
                 // audit.
                 Some(status)
@@ -211,21 +211,21 @@ impl GateLayer {
                 Some(status) => return Err(status),
                 None => {}
             }
-            if let (Freshness::Newest, Some(index)) = (freshness, newest) {
+            if let (Freshness::Newest, Some(index)) = (freshness, newest_index) {
                 freshness = Freshness::AtLeast(index);
             }
         }
         if can_block(call) {
             head.extensions.insert(WaitContext {
                 waiters: Arc::clone(&self.waiters),
-                payer: visit.key.unwrap_or(LimitKey::User(actor.uid)),
-                reserved: reserved.clone(),
+                payer: audit.key.unwrap_or(LimitKey::User(actor.uid)),
+                reserved: reservation.clone(),
                 allows_stale: freshness == Freshness::Own,
             });
         }
         head.extensions.insert(freshness);
-        head.extensions.insert(visit.admitted.clone());
-        Ok((Request::from_parts(head, body), reserved))
+        head.extensions.insert(audit.admitted.clone());
+        Ok((Request::from_parts(head, body), reservation))
     }
 }
 
@@ -286,7 +286,7 @@ impl CallAudit {
         let key = self.key.map(|key| audit_key(key, self.call, code));
         let touched: Vec<ObjectId> = touched.map_or_else(
             || self.admitted.audited.objects.lock().clone(),
-            |one| one.objects.clone(),
+            |touched| touched.objects.clone(),
         );
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
@@ -303,12 +303,12 @@ impl CallAudit {
         }
         // Identify the caller even if the call was rejected before permissions were loaded.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
-        let looked_up = manager.map(|one| one.rights_now(Some(&self.admitted.actor)));
-        let rights = looked_up.as_ref().unwrap_or(&self.rights);
+        let current_rights = manager.map(|manager| manager.rights_now(Some(&self.admitted.actor)));
+        let rights = current_rights.as_ref().unwrap_or(&self.rights);
         let right =
             self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);
         let name =
-            response.extensions().get::<TouchedObjects>().and_then(|one| one.name.as_deref());
+            response.extensions().get::<TouchedObjects>().and_then(|touched| touched.name.as_deref());
         let binding = right.and_then(|(verb, kind)| match name {
             Some(name) => rights.binding_for(&RequiredRight::new(verb, kind, name)),
             None => rights.binding_for_some(verb, kind),
@@ -360,10 +360,10 @@ fn is_cancellable(call: Call) -> bool {
 }
 
 async fn with_deadline<E>(
-    answer: impl Future<Output = Result<Response<Body>, E>>,
+    future: impl Future<Output = Result<Response<Body>, E>>,
     is_one_change: bool,
 ) -> Result<Response<Body>, E> {
-    if is_one_change { with_call_deadline(answer).await } else { answer.await }
+    if is_one_change { with_call_deadline(future).await } else { future.await }
 }
 
 /// Returns whether a call only reads the state or proposes one change, and therefore has the

@@ -88,50 +88,50 @@ where
         if let Some(peer) = request.extensions().get::<NodePeer>().cloned() {
             request.extensions_mut().insert(peer.proven);
         }
-        let proven =
+        let identity =
             request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
-        let claim = proven.node();
-        let judged = match Call::from_path(request.uri().path()) {
+        let claim = identity.node();
+        let decision = match Call::from_path(request.uri().path()) {
             None => Err(errors::no_such_call()),
             Some(call) => {
                 let manager = self.gate.daemon.manager().ok();
-                let judge = manager.as_ref().filter(|_| !self.gate.is_for_strangers);
-                let caller = judge.map_or(Caller::Stranger, |manager| {
+                let authorizer = manager.as_ref().filter(|_| !self.gate.is_for_strangers);
+                let caller = authorizer.map_or(Caller::Stranger, |manager| {
                     let now_secs = manager.wall_time().secs();
                     manager
                         .consensus()
-                        .with_state(|state| caller(proven, manager, state, now_secs).0)
+                        .with_state(|state| caller(identity, manager, state, now_secs).0)
                 });
-                let refusal = || refusal(proven);
-                let counted = || judge.and_then(|_| quota_for(caller, call, claim));
+                let refusal = || refusal(identity);
+                let find_quota = || authorizer.and_then(|_| quota_for(caller, call, claim));
                 // A starting manager rejects calls from other managers, except probes, until it has
                 // had time to learn whether any of them were removed.
-                let is_starting = judge.is_some_and(|manager| !manager.dialer().is_raft_started());
+                let is_starting = authorizer.is_some_and(|manager| !manager.dialer().is_raft_started());
                 if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
                     Err(Status::unavailable("this manager is starting"))
                 } else {
-                    may(caller, call).then(counted).ok_or_else(refusal)
+                    may(caller, call).then(find_quota).ok_or_else(refusal)
                 }
             }
         };
         let (head, body) = request.into_parts();
-        let metered = judged.and_then(|counted| match counted {
-            Some((key, terms)) => {
-                let (body, reserved) = self.gate.quotas.meter(key, terms, body)?;
-                Ok((body, Some(reserved)))
+        let metered = decision.and_then(|quota| match quota {
+            Some((key, limits)) => {
+                let (body, reservation) = self.gate.quotas.meter(key, limits, body)?;
+                Ok((body, Some(reservation)))
             }
             None => Ok((body, None)),
         });
-        let (body, reserved) = match metered {
+        let (body, reservation) = match metered {
             Ok(metered) => metered,
-            Err(refused) => return Box::pin(async move { Ok(refused.into_http()) }),
+            Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
-        let answer = self.inner.call(Request::from_parts(head, body));
-        match reserved {
-            Some(reserved) => {
-                Box::pin(async move { Ok(quota::meter_response(answer.await?, reserved).await) })
+        let future = self.inner.call(Request::from_parts(head, body));
+        match reservation {
+            Some(reservation) => {
+                Box::pin(async move { Ok(quota::meter_response(future.await?, reservation).await) })
             }
-            None => Box::pin(answer),
+            None => Box::pin(future),
         }
     }
 }
@@ -147,23 +147,23 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
             let is_large = call == Call::DispatcherAssignments;
             let least_kib = if is_large { 2 * (ASSIGNMENT_BYTES_MAX >> 10) } else { CALL_KIB };
             // The first message of a task's log stream may arrive late.
-            let terms = CallLimits { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
-            Some((LimitKey::Node(id), terms))
+            let limits = CallLimits { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
+            Some((LimitKey::Node(id), limits))
         }
         // A caller can only be a `Stranger` here if it has lost privileges since it connected.
         Caller::Certified | Caller::Stranger => {
-            let longest = STRANGER_MESSAGE_BYTES_MAX;
+            let max_bytes = STRANGER_MESSAGE_BYTES_MAX;
             Some((
                 LimitKey::Certified,
-                CallLimits { longest, least_kib: CALL_KIB, is_prompt: true },
+                CallLimits { longest: max_bytes, least_kib: CALL_KIB, is_prompt: true },
             ))
         }
         Caller::Manager | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => None,
     }
 }
 
-fn refusal(proven: &ProvenIdentity) -> Status {
-    Status::permission_denied(match proven {
+fn refusal(identity: &ProvenIdentity) -> Status {
+    Status::permission_denied(match identity {
         ProvenIdentity::Node(claim) => format!("node {} may not make this call", claim.node),
         ProvenIdentity::Peer(_) => "this peer key may not make this call".to_owned(),
         ProvenIdentity::Nothing | ProvenIdentity::Key(_) => {
@@ -174,12 +174,12 @@ fn refusal(proven: &ProvenIdentity) -> Status {
 
 /// Classifies the peer of a connection, and returns the node that it claims to be.
 pub(super) fn caller(
-    proven: &ProvenIdentity,
+    identity: &ProvenIdentity,
     manager: &Manager,
     state: &State,
     now_secs: u64,
 ) -> (Caller, Option<NodeId>) {
-    match proven {
+    match identity {
         ProvenIdentity::Node(claim) => {
             let caller = certified_caller(claim, manager.membership().cluster, state, now_secs);
             (caller, NodeId::parse(&claim.node).ok())
@@ -234,10 +234,10 @@ mod tests {
     }
 
     fn node(n: u8, role: Role, pins: &[u8]) -> Node {
-        let at = Timestamp::default();
+        let timestamp = Timestamp::default();
         Node {
             id: id(n),
-            meta: Meta { version_index: 1, created_at: at, updated_at: at },
+            meta: Meta { version_index: 1, created_at: timestamp, updated_at: timestamp },
             hostname: String::new(),
             role,
             availability: Availability::Active,
@@ -272,12 +272,12 @@ mod tests {
 
     /// Node 1 is a manager, 2 a worker, 3 a demoted manager, 4 has been removed, and 5 is unknown.
     fn state() -> State {
-        let mut parts = StateBuilder::default();
-        parts.node(node(1, Role::Manager, &[10, 11]));
-        parts.node(node(2, Role::Worker, &[20]));
-        parts.node(node(3, Role::Worker, &[30]));
-        parts.removed_node(id(4), NOW + 1);
-        parts.finish()
+        let mut builder = StateBuilder::default();
+        builder.node(node(1, Role::Manager, &[10, 11]));
+        builder.node(node(2, Role::Worker, &[20]));
+        builder.node(node(3, Role::Worker, &[30]));
+        builder.removed_node(id(4), NOW + 1);
+        builder.finish()
     }
 
     // Covers cases C24, C25, C35, C37 in docs/attacks.md.
@@ -307,14 +307,14 @@ mod tests {
             (5, Manager, 50, NOW, Caller::Certified),
         ] {
             let claim = claim(n, role, key);
-            let known = by_records(&claim, &state, now);
-            assert_eq!(known, expected, "{n} {role:?} {key} {now}");
+            let actual = by_records(&claim, &state, now);
+            assert_eq!(actual, expected, "{n} {role:?} {key} {now}");
         }
         let malformed = Claim { node: "manager".to_owned(), ..claim(1, Manager, 10) };
         assert_eq!(by_records(&malformed, &state, NOW), Caller::Stranger);
-        let other = ClusterId::from_entropy([8; 17]).to_string();
-        let of_another_cluster = Claim { cluster: other, ..claim(1, Manager, 10) };
-        assert_eq!(by_records(&of_another_cluster, &state, NOW), Caller::Stranger);
+        let other_cluster = ClusterId::from_entropy([8; 17]).to_string();
+        let foreign_claim = Claim { cluster: other_cluster, ..claim(1, Manager, 10) };
+        assert_eq!(by_records(&foreign_claim, &state, NOW), Caller::Stranger);
     }
 
     fn by_records(claim: &Claim, state: &State, now: u64) -> Caller {
@@ -325,10 +325,10 @@ mod tests {
     #[test]
     fn unauthenticated_callers_can_only_request_certificates() {
         let stranger = Caller::Stranger;
-        let may =
+        let allowed =
             CALLS.iter().filter(|(call, ..)| may(stranger, *call)).map(|(_, _, path, _)| *path);
         assert_eq!(
-            may.collect::<Vec<_>>(),
+            allowed.collect::<Vec<_>>(),
             [
                 // The handler itself rejects callers that did not use the peer link.
                 "/coffer.v1.Peers/Probe",

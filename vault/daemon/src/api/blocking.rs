@@ -93,13 +93,13 @@ impl Daemon {
                 rights.require_login().or_status()?;
                 let must_wait =
                     index_of(&view.state, &rights)? <= index && Instant::now() < deadline;
-                let waiting = match waiter.as_mut() {
+                let wakeup = match waiter.as_mut() {
                     Some(waiter) if must_wait => waiter.woken(),
                     _ => return Ok((reader.manager, view, rights)),
                 };
                 // A view would keep old state in memory for as long as the query waits.
                 drop((view, rights));
-                timeout_at(deadline, waiting).await.unwrap_or(Ok(()))?;
+                timeout_at(deadline, wakeup).await.unwrap_or(Ok(()))?;
             }
         }
     }

@@ -20,14 +20,14 @@ impl CloseSignal {
     }
 
     /// Creates a signal that fires when the channel receives a value.
-    pub(super) fn awaited(end: oneshot::Receiver<()>) -> Self {
-        Self::Awaited(end)
+    pub(super) fn awaited(receiver: oneshot::Receiver<()>) -> Self {
+        Self::Awaited(receiver)
     }
 
     /// Returns an error if the signal has fired. Otherwise, registers the waker.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if let Self::Awaited(end) = self {
-            match Pin::new(end).poll(context) {
+        if let Self::Awaited(receiver) = self {
+            match Pin::new(receiver).poll(context) {
                 Poll::Pending => {}
                 Poll::Ready(Ok(())) => *self = Self::Fired,
                 // The sender was dropped because this manager is stopping.
@@ -51,17 +51,17 @@ mod tests {
     #[test]
     fn close_signal_can_be_polled_repeatedly() {
         let mut context = Context::from_waker(Waker::noop());
-        let mut asked = |end: &mut CloseSignal| end.poll(&mut context).is_err();
-        let (sender, over) = oneshot::channel();
-        let mut end = CloseSignal::Awaited(over);
-        assert!(!asked(&mut end));
+        let mut has_fired = |signal: &mut CloseSignal| signal.poll(&mut context).is_err();
+        let (sender, receiver) = oneshot::channel();
+        let mut signal = CloseSignal::Awaited(receiver);
+        assert!(!has_fired(&mut signal));
         sender.send(()).unwrap();
-        assert!(asked(&mut end) && asked(&mut end));
-        let (gone, over) = oneshot::channel();
-        let mut end = CloseSignal::Awaited(over);
-        drop(gone);
-        assert!(!asked(&mut end) && !asked(&mut end));
+        assert!(has_fired(&mut signal) && has_fired(&mut signal));
+        let (sender, receiver) = oneshot::channel();
+        let mut signal = CloseSignal::Awaited(receiver);
+        drop(sender);
+        assert!(!has_fired(&mut signal) && !has_fired(&mut signal));
         let mut never = CloseSignal::never();
-        assert!(!asked(&mut never) && !asked(&mut never));
+        assert!(!has_fired(&mut never) && !has_fired(&mut never));
     }
 }

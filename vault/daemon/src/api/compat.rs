@@ -82,14 +82,14 @@ impl CompatServer {
 
     /// Returns the sender of a request, and removes its token. A token replaces the credentials of
     /// the connection, even if it is invalid or has fewer rights.
-    pub(super) async fn identify(&self, head: &mut Parts, of: &Peer) -> Result<Peer, Status> {
+    pub(super) async fn identify(&self, head: &mut Parts, peer: &Peer) -> Result<Peer, Status> {
         let token = coffer_compat_vault::take_token(&mut head.headers);
-        let address = of.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let address = peer.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         if (self.adapter.is_public)(head.uri.path()) {
-            return Ok(Peer::remote(Proof::Anonymous, of.counted_as, address));
+            return Ok(Peer::remote(Proof::Anonymous, peer.counted_as, address));
         }
-        if token.is_none() && of.proof != Some(Proof::Anonymous) {
-            return Ok(of.clone());
+        if token.is_none() && peer.proof != Some(Proof::Anonymous) {
+            return Ok(peer.clone());
         }
         let manager = self.daemon.manager()?;
         let Some((key, token)) = token.and_then(|token| Some((bearer_key(&token)?, token))) else {
@@ -109,9 +109,9 @@ impl CompatServer {
         match (rights.identity(), rights.require_login_from(address)) {
             (Some(identity), Ok(())) => {
                 coffer_compat_vault::attach_token(&mut head.extensions, token);
-                Ok(with_token(of, key, LimitKey::Identity(identity.id), address))
+                Ok(with_token(peer, key, LimitKey::Identity(identity.id), address))
             }
-            (Some(_), Err(refused)) => Err(self.refuse(&rights, address, &refused.text)),
+            (Some(_), Err(refusal)) => Err(self.refuse(&rights, address, &refusal.text)),
             (None, _) => Err(self.refuse(&rights, address, "unknown or revoked token")),
         }
     }
@@ -127,7 +127,7 @@ impl CompatServer {
         let record = Record::new(self.daemon.wall_time(), actor, attribution);
         let record = Record { outcome: code.unsigned_abs(), ..record };
         // An aggregated record names one identity, so it must not count other callers' requests.
-        let key = rights.identity().map_or(LimitKey::Strangers, |it| LimitKey::Identity(it.id));
+        let key = rights.identity().map_or(LimitKey::Strangers, |identity| LimitKey::Identity(identity.id));
         self.daemon.record_call(RecordedCall { record, key: Some(key) });
         Status::unauthenticated("permission denied")
     }
@@ -155,9 +155,9 @@ impl CompatServer {
         head: Parts,
         body: &mut BodyDataStream,
     ) -> Result<Response, Status> {
-        let late = |_| Status::invalid_argument("the request body did not arrive in time");
-        let (body, _reserved) =
-            timeout(public::READ_TIMEOUT, self.receive(&sender, body)).await.map_err(late)??;
+        let timeout_error = |_| Status::invalid_argument("the request body did not arrive in time");
+        let (body, _permit) =
+            timeout(public::READ_TIMEOUT, self.receive(&sender, body)).await.map_err(timeout_error)??;
         let key = response_quota(&sender);
         let calls = self.calls.clone().map_request(move |mut call: Request<tonic::body::Body>| {
             call.extensions_mut().insert(sender.clone());
@@ -185,19 +185,19 @@ impl CompatServer {
                 "http: request body too large: the limit is {limit} bytes"
             ))
         };
-        let declared = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
-        let length = declared.filter(|length| *length <= limit).ok_or_else(too_large)?;
-        let reserved = self.requests.of(sender.counted_as).acquire_many_owned(kib(length)).await;
+        let declared_len = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
+        let length = declared_len.filter(|length| *length <= limit).ok_or_else(too_large)?;
+        let permit = self.requests.of(sender.counted_as).acquire_many_owned(kib(length)).await;
         let mut bytes = Vec::new();
-        while let Some(part) = body.next().await {
-            let part =
-                part.map_err(|_| Status::invalid_argument("the request body is incomplete"))?;
-            if bytes.len() + part.len() > limit {
+        while let Some(chunk) = body.next().await {
+            let chunk =
+                chunk.map_err(|_| Status::invalid_argument("the request body is incomplete"))?;
+            if bytes.len() + chunk.len() > limit {
                 return Err(too_large());
             }
-            bytes.extend_from_slice(&part);
+            bytes.extend_from_slice(&chunk);
         }
-        Ok((bytes.into(), reserved.ok()))
+        Ok((bytes.into(), permit.ok()))
     }
 
     /// Charges a large response to its caller until the client has read nearly all of it.
@@ -206,17 +206,17 @@ impl CompatServer {
         if length <= CHUNK_BYTES {
             return Ok(response);
         }
-        let reserved =
+        let permit =
             self.responses.of(key).try_acquire_many_owned(kib(length)).map_err(|_| {
                 Status::resource_exhausted("too many unread responses: read or cancel some of them")
             })?;
         let (mut head, body) = response.into_parts();
-        let bytes = to_bytes(body, length).await.map_err(|it| Status::from_error(it.into()))?;
+        let bytes = to_bytes(body, length).await.map_err(|error| Status::from_error(error.into()))?;
         head.headers.insert(CONTENT_LENGTH, length.into());
-        let chunks = stream::unfold((bytes, reserved), async |(mut rest, reserved)| {
+        let chunks = stream::unfold((bytes, permit), async |(mut rest, permit)| {
             // Copy the chunk, because a slice would keep the whole response in memory.
             let chunk = Bytes::copy_from_slice(&rest.split_to(rest.len().min(CHUNK_BYTES)));
-            (!chunk.is_empty()).then_some((Ok::<_, Infallible>(chunk), (rest, reserved)))
+            (!chunk.is_empty()).then_some((Ok::<_, Infallible>(chunk), (rest, permit)))
         });
         Ok(Response::from_parts(head, Body::from_stream(chunks)))
     }
@@ -242,8 +242,8 @@ pub(super) fn is_request(bytes: &[u8]) -> bool {
 
 /// Returns a peer that has only a token's rights. A local peer keeps its user and process for the
 /// audit log.
-fn with_token(of: &Peer, key: KeyDigest, counted_as: LimitKey, address: IpAddr) -> Peer {
-    Peer { proof: Some(Proof::Key(key)), counted_as, address: Some(address), ..of.clone() }
+fn with_token(peer: &Peer, key: KeyDigest, counted_as: LimitKey, address: IpAddr) -> Peer {
+    Peer { proof: Some(Proof::Key(key)), counted_as, address: Some(address), ..peer.clone() }
 }
 
 /// Returns the quota for a sender's responses. Anonymous senders share one, because they can
@@ -259,11 +259,11 @@ fn kib(bytes: usize) -> u32 {
 /// Discards a body. Closing a connection with unread bytes resets it, so the client would report a
 /// network error instead of the refusal.
 async fn discard(mut body: BodyDataStream) {
-    let mut bytes = 0;
-    while bytes < DISCARD_BYTES_MAX
-        && let Some(Ok(part)) = body.next().await
+    let mut discarded = 0;
+    while discarded < DISCARD_BYTES_MAX
+        && let Some(Ok(chunk)) = body.next().await
     {
-        bytes += part.len();
+        discarded += chunk.len();
     }
 }
 

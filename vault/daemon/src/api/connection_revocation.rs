@@ -59,13 +59,13 @@ struct OpenConnection {
 impl OpenConnections {
     /// Registers a connection, and returns the signal that closes it. A connection from an unknown
     /// peer is left open, so that its calls fail with an error message.
-    pub(super) fn add(&self, proven: ProvenIdentity, caller: Caller, rank: Rank) -> CloseSignal {
-        let (end, over) = oneshot::channel();
-        let was = privilege_of(caller);
-        let is_strangers = rank == Rank::Stranger;
+    pub(super) fn add(&self, identity: ProvenIdentity, caller: Caller, rank: Rank) -> CloseSignal {
+        let (close_tx, close_rx) = oneshot::channel();
+        let privilege = privilege_of(caller);
+        let is_unauthenticated = rank == Rank::Stranger;
         let since = Instant::now();
-        self.all.lock().push(OpenConnection { proven, is_strangers, was, since, over: None, end });
-        CloseSignal::awaited(over)
+        self.all.lock().push(OpenConnection { proven: identity, is_strangers: is_unauthenticated, was: privilege, since, over: None, end: close_tx });
+        CloseSignal::awaited(close_rx)
     }
 
     /// Closes revoked connections. Returns the delay until the next check, and the nodes that have
@@ -77,86 +77,86 @@ impl OpenConnections {
         now_secs: u64,
     ) -> (Duration, Vec<(NodeId, KeyPin)>) {
         let mut first_uses = Vec::new();
-        let mut all = self.all.lock();
-        let looked = std::mem::take(&mut *all).into_iter().filter_map(|mut one| {
-            if one.end.is_closed() {
+        let mut connections = self.all.lock();
+        let remaining = std::mem::take(&mut *connections).into_iter().filter_map(|mut connection| {
+            if connection.end.is_closed() {
                 return None;
             }
-            let now = privilege_of(caller(&one.proven, manager, state, now_secs).0);
-            if one.is_strangers && now > PeerPrivilege::Stranger {
+            let privilege = privilege_of(caller(&connection.proven, manager, state, now_secs).0);
+            if connection.is_strangers && privilege > PeerPrivilege::Stranger {
                 // Make the node reconnect, so that it is served with its actual privileges.
-                one.end.send(()).ok();
+                connection.end.send(()).ok();
                 return None;
             }
-            if now > PeerPrivilege::Certified {
-                first_uses.extend(one.proven.node().and_then(|claim| first_use(state, claim)));
+            if privilege > PeerPrivilege::Certified {
+                first_uses.extend(connection.proven.node().and_then(|claim| first_use(state, claim)));
             }
             // Limit the lifetime of connections that have a certificate but no node record, because
             // anyone with the root key can open any number of them.
-            let is_late =
-                now == PeerPrivilege::Certified && one.since.elapsed() > STRANGER_CONNECTION_TTL;
-            if now >= one.was && !is_late {
-                (one.was, one.over) = (now, None);
-            } else if one.over.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_GRACE {
-                let node = one.proven.node().map(|claim| claim.node.as_str());
+            let is_expired =
+                privilege == PeerPrivilege::Certified && connection.since.elapsed() > STRANGER_CONNECTION_TTL;
+            if privilege >= connection.was && !is_expired {
+                (connection.was, connection.over) = (privilege, None);
+            } else if connection.over.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_GRACE {
+                let node = connection.proven.node().map(|claim| claim.node.as_str());
                 tracing::info!(
                     node,
                     "connection closed: the node was removed or demoted, or its key was replaced"
                 );
-                one.end.send(()).ok();
+                connection.end.send(()).ok();
                 return None;
             }
-            Some(one)
+            Some(connection)
         });
-        *all = looked.collect();
-        let is_over = all.iter().any(|one| one.over.is_some());
-        (if is_over { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
+        *connections = remaining.collect();
+        let has_revoked = connections.iter().any(|connection| connection.over.is_some());
+        (if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
     }
 
     /// Checks the connections whenever nodes change, until consensus stops.
-    pub(super) async fn monitor(&self, manager: Arc<Manager>, arrivals: &NodePortSlots) {
+    pub(super) async fn monitor(&self, manager: Arc<Manager>, slots: &NodePortSlots) {
         let mut views = manager.consensus().views();
-        let mut ending = tokio::spawn(async {});
-        let mut used = BTreeMap::new();
+        let mut revocation = tokio::spawn(async {});
+        let mut in_use_since = BTreeMap::new();
         loop {
             let view = views.borrow_and_update().clone();
-            let check = Throttle::begin();
-            arrivals.record(&view.state);
+            let throttle = Throttle::begin();
+            slots.record(&view.state);
             let (pause, mut first_uses) =
                 self.check(&manager, &view.state, manager.wall_time().secs());
             // Add this manager's own node key. Other managers never see it in use, because managers
             // authenticate to each other with their peer keys.
-            first_uses.extend(in_use(&manager).ok().and_then(|own| first_use(&view.state, &own)));
-            let rest = check.end();
-            used.retain(|key, _| first_uses.contains(key));
+            first_uses.extend(in_use(&manager).ok().and_then(|claim| first_use(&view.state, &claim)));
+            let cooldown = throttle.end();
+            in_use_since.retain(|key, _| first_uses.contains(key));
             for key in first_uses {
-                used.entry(key).or_insert_with(Instant::now);
+                in_use_since.entry(key).or_insert_with(Instant::now);
             }
-            let are_known =
-                used.iter().filter(|(_, since)| since.elapsed() > KEY_PROPAGATION_DELAY);
-            let known: Vec<_> = are_known.map(|(key, _)| *key).collect();
-            if !known.is_empty() && ending.is_finished() {
-                ending = tokio::spawn(revoke_former_keys(Arc::clone(&manager), known));
+            let propagated =
+                in_use_since.iter().filter(|(_, since)| since.elapsed() > KEY_PROPAGATION_DELAY);
+            let keys: Vec<_> = propagated.map(|(key, _)| *key).collect();
+            if !keys.is_empty() && revocation.is_finished() {
+                revocation = tokio::spawn(revoke_former_keys(Arc::clone(&manager), keys));
             }
-            let found = if self.suspects.are_due() {
+            let forged = if self.suspects.are_due() {
                 // Use a linearizable read. Otherwise, a manager with a slow disk could mistake a
                 // newly issued certificate for a forged one.
-                let newest = manager.read().await;
-                newest.map_or_else(|_| Vec::new(), |newest| self.suspects.found(&newest.state))
+                let latest = manager.read().await;
+                latest.map_or_else(|_| Vec::new(), |view| self.suspects.found(&view.state))
             } else {
                 Vec::new()
             };
-            for node in found {
+            for node in forged {
                 tracing::error!(
                     node,
                     "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer cluster ca --rotate --compromised"
                 );
                 manager.meters().forged.count(node);
             }
-            let seen = view.state.workload_index();
+            let seen_index = view.state.workload_index();
             drop(view);
-            rest.take().await;
-            let changed = views.wait_for(|view| view.state.workload_index() != seen);
+            cooldown.take().await;
+            let changed = views.wait_for(|view| view.state.workload_index() != seen_index);
             tokio::select! {
                 changed = changed => if changed.is_err() { return },
                 () = sleep(pause) => {}

@@ -34,15 +34,15 @@ impl ConnectionSlots {
     }
 
     /// Assigns a slot to a connection, possibly evicting another.
-    pub(super) fn take(self: &Arc<Self>, from: impl Into<LimitKey>) -> ConnectionSlot {
-        let from = from.into();
-        let (close, lost) = oneshot::channel();
-        let (number, closed) = self.0.lock().take(from, close);
-        if let Some(closed) = closed {
+    pub(super) fn take(self: &Arc<Self>, key: impl Into<LimitKey>) -> ConnectionSlot {
+        let key = key.into();
+        let (close_tx, close_rx) = oneshot::channel();
+        let (number, evicted) = self.0.lock().take(key, close_tx);
+        if let Some(evicted) = evicted {
             // The evicted connection may already be closing.
-            closed.send(()).ok();
+            evicted.send(()).ok();
         }
-        ConnectionSlot { slots: Arc::clone(self), from, number, lost: CloseSignal::awaited(lost) }
+        ConnectionSlot { slots: Arc::clone(self), from: key, number, lost: CloseSignal::awaited(close_rx) }
     }
 }
 
@@ -57,13 +57,13 @@ impl ConnectionSlot {
         &mut self,
         work: impl Future<Output = T>,
     ) -> io::Result<T> {
-        let lost = poll_fn(|context| match self.lost.poll(context) {
+        let eviction = poll_fn(|context| match self.lost.poll(context) {
             Ok(()) => Poll::Pending,
             Err(error) => Poll::Ready(error),
         });
         tokio::select! {
-            done = work => Ok(done),
-            error = lost => Err(error),
+            output = work => Ok(output),
+            error = eviction => Err(error),
         }
     }
 }
@@ -83,10 +83,10 @@ mod tests {
     #[tokio::test]
     async fn work_is_canceled_when_its_slot_is_lost() {
         let slots = ConnectionSlots::new(Share { total: 1, each: 1 });
-        let from = LimitKey::User(1);
-        let mut first = slots.take(from);
+        let key = LimitKey::User(1);
+        let mut first = slots.take(key);
         assert_eq!(first.run_while_held(async { 1 }).await.unwrap(), 1);
-        let mut second = slots.take(from);
+        let mut second = slots.take(key);
         assert!(first.run_while_held(pending::<()>()).await.is_err());
         drop(first);
         assert_eq!((second.run_while_held(async { 2 }).await.unwrap(), slots.taken()), (2, 1));

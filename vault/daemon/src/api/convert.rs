@@ -102,15 +102,15 @@ pub(super) fn request_context<T>(
 }
 
 /// Builds a response tagged with the objects that it refers to, for the audit.
-pub(super) fn response_for_objects<T>(answer: T, objects: Vec<ObjectId>) -> Response<T> {
-    let mut response = Response::new(answer);
+pub(super) fn response_for_objects<T>(message: T, objects: Vec<ObjectId>) -> Response<T> {
+    let mut response = Response::new(message);
     response.extensions_mut().insert(TouchedObjects { objects, name: None });
     response
 }
 
 /// Builds a response for a single object, and attaches the object's ID and name for the audit log.
-pub(super) fn response_for_named_object<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
-    let mut response = Response::new(answer);
+pub(super) fn response_for_named_object<T>(message: T, id: ObjectId, name: &str) -> Response<T> {
+    let mut response = Response::new(message);
     response
         .extensions_mut()
         .insert(TouchedObjects { objects: vec![id], name: Some(name.to_owned()) });
@@ -125,8 +125,8 @@ fn owned_by(actor: &Actor, id: RequestId) -> RequestId {
     }
     let key = actor.key.map_or([0; 32], |key| *key.bytes());
     let serial = actor.client.as_ref().map_or(&[][..], |client| client.serial());
-    let mixed = digest(&SHA256, &[&id.0[..], &actor.uid.to_le_bytes(), &key, serial].concat());
-    RequestId(*mixed.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    let hash = digest(&SHA256, &[&id.0[..], &actor.uid.to_le_bytes(), &key, serial].concat());
+    RequestId(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, RequestError> {
@@ -138,8 +138,8 @@ fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, RequestError> {
 
 /// Returns the start position and size of a page.
 pub(super) fn page(limit: u32, after: &str) -> (Option<Folded>, usize) {
-    let asked = usize::try_from(limit).unwrap_or(PAGE_MAX);
-    let limit = if asked == 0 { PAGE_DEFAULT } else { asked.min(PAGE_MAX) };
+    let requested = usize::try_from(limit).unwrap_or(PAGE_MAX);
+    let limit = if requested == 0 { PAGE_DEFAULT } else { requested.min(PAGE_MAX) };
     let after = (!after.is_empty()).then(|| Folded::of(after));
     (after, limit)
 }
@@ -169,8 +169,8 @@ impl<T: Message> Page<T> {
     pub(super) fn push_taking(&mut self, name: &str, message: T, memory_bytes: u64) -> bool {
         let memory_bytes = usize::try_from(memory_bytes).unwrap_or(PAGE_BYTES_MAX);
         let bytes = self.bytes + message.encoded_len().max(memory_bytes);
-        let fits = self.messages.is_empty() || bytes <= PAGE_BYTES_MAX;
-        if self.messages.len() >= self.limit || !fits {
+        let has_space = self.messages.is_empty() || bytes <= PAGE_BYTES_MAX;
+        if self.messages.len() >= self.limit || !has_space {
             self.is_cut = true;
             return false;
         }
@@ -187,8 +187,8 @@ impl<T: Message> Page<T> {
     }
 }
 
-pub(super) fn nanos(at: Timestamp) -> i64 {
-    i64::try_from(at.nanos()).unwrap_or(i64::MAX)
+pub(super) fn nanos(timestamp: Timestamp) -> i64 {
+    i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX)
 }
 
 pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), RequestError> {
@@ -196,27 +196,27 @@ pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), R
 }
 
 pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versioned) -> v1::Value {
-    let holder = |holder: Holder| v1::Holder {
-        version: holder.version,
-        service: state.holder_name(holder.service),
-        tasks: holder.tasks,
+    let to_holder = |to_holder: Holder| v1::Holder {
+        version: to_holder.version,
+        service: state.holder_name(to_holder.service),
+        tasks: to_holder.tasks,
         is_volume: state
             .services()
-            .get(holder.service.object())
-            .is_some_and(|one| one.spec.is_volume()),
+            .get(to_holder.service.object())
+            .is_some_and(|service| service.spec.is_volume()),
         ..v1::Holder::default()
     };
-    let consumer = |holding: Holding| v1::Holder {
+    let to_consumer = |holding: Holding| v1::Holder {
         version: holding.version,
         containers: (holding.kind == HolderKind::Container).into(),
         units: (holding.kind == HolderKind::Unit).into(),
         service: holding.service,
         ..v1::Holder::default()
     };
-    let consumers = state.consumer_holdings(object).into_iter().map(consumer);
-    let holders = state.holders(object.id).map(holder).chain(consumers);
+    let consumers = state.consumer_holdings(object).into_iter().map(to_consumer);
+    let holders = state.holders(object.id).map(to_holder).chain(consumers);
     let (visible, hidden): (Vec<_>, Vec<_>) =
-        holders.partition(|one| rights.may(Verb::See, Kind::Service, &one.service));
+        holders.partition(|holder| rights.may(Verb::See, Kind::Service, &holder.service));
     let holders = visible.into_iter().chain(anonymize(hidden));
     let driver = state.driver(object.id);
     v1::Value {
@@ -245,8 +245,8 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
 fn anonymize(holders: Vec<v1::Holder>) -> impl Iterator<Item = v1::Holder> {
     let mut totals = BTreeMap::new();
     for v1::Holder { version, tasks, containers, units, .. } in holders {
-        let new = || v1::Holder { version, service: HIDDEN.to_owned(), ..v1::Holder::default() };
-        let total = totals.entry(version).or_insert_with(new);
+        let new_total = || v1::Holder { version, service: HIDDEN.to_owned(), ..v1::Holder::default() };
+        let total = totals.entry(version).or_insert_with(new_total);
         total.tasks += tasks;
         total.containers += containers;
         total.units += units;
@@ -263,15 +263,15 @@ pub(super) fn value_with_versions(
 ) -> v1::Value {
     // Only show sizes to callers who may read the value, because even the length of a password
     // leaks information.
-    let is_read = rights.may(Verb::Read, class, object.name.as_str());
-    let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
+    let can_read = rights.may(Verb::Read, class, object.name.as_str());
+    let canary_version = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let statuses = state.version_statuses(object);
     // Every object has a standby version, so show the label only where it is in use.
     let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
-    let labels = |number| {
-        let status = statuses.iter().find(|one| one.number == number);
-        let deleted = status.filter(|one| !one.is_readable(now)).map(|_| "(deleted)".to_owned());
-        let canary = Some(format!("canary={}", object.canary)).filter(|_| tried == Some(number));
+    let labels_for = |number| {
+        let status = statuses.iter().find(|status| status.number == number);
+        let deleted = status.filter(|status| !status.is_readable(now)).map(|_| "(deleted)".to_owned());
+        let canary = Some(format!("canary={}", object.canary)).filter(|_| canary_version == Some(number));
         let standby = (has_standby && object.standby() == number).then(VersionLabel::standby);
         let labels = object.labels_of(number).chain(&standby).map(VersionLabel::to_string);
         labels.chain(canary).chain(deleted).collect()
@@ -279,8 +279,8 @@ pub(super) fn value_with_versions(
     let version = |version: &Version| v1::Version {
         number: version.number,
         created_at: nanos(version.created_at),
-        labels: labels(version.number),
-        size: if is_read {
+        labels: labels_for(version.number),
+        size: if can_read {
             u64::try_from(version.sealed.value_len()).unwrap_or(u64::MAX)
         } else {
             0
@@ -299,30 +299,30 @@ pub(super) fn data(
     rights: &Rights,
     object: &Versioned,
 ) -> Result<Vec<u8>, Status> {
-    let is_read = rights.may(Verb::Read, Kind::Config, object.name.as_str());
-    let Some(version) = object.current_version().filter(|_| is_read) else { return Ok(Vec::new()) };
-    let opened = manager.open_version(Class::Config, object.id, version)?;
-    Ok(opened.expose().to_vec())
+    let can_read = rights.may(Verb::Read, Kind::Config, object.name.as_str());
+    let Some(version) = object.current_version().filter(|_| can_read) else { return Ok(Vec::new()) };
+    let plaintext = manager.open_version(Class::Config, object.id, version)?;
+    Ok(plaintext.expose().to_vec())
 }
 
 pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     let service_name = state.holder_name(task.service);
-    let is_read = rights.may(Verb::Read, Kind::Service, &service_name);
+    let can_read = rights.may(Verb::Read, Kind::Service, &service_name);
     let service = state.services().get(task.service.object());
     let spec = service.and_then(|service| service.task_spec(task.spec_index));
     let node = state.node(task.node);
     // Nodes see a job's desired state as running. Users see it as complete, as in Swarm.
-    let is_to_complete =
-        task.desired == TaskState::Running && service.is_some_and(|of| of.spec.is_job());
+    let should_complete =
+        task.desired == TaskState::Running && service.is_some_and(|service| service.spec.is_job());
     let desired = match task.desired {
-        _ if is_to_complete => TaskState::Complete,
+        _ if should_complete => TaskState::Complete,
         TaskState::KILL => TaskState::Shutdown,
         desired => desired,
     };
     let mut container =
         task.status.container.as_deref().map(coffer_service_spec::message::container_to);
     if let Some(container) =
-        container.as_mut().filter(|_| task.status.state.has_ended() || !is_read)
+        container.as_mut().filter(|_| task.status.state.has_ended() || !can_read)
     {
         container.ports.clear();
     }
@@ -337,14 +337,14 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         status_at: nanos(task.status.at),
         // Hide the error from callers who may not read the service, because it may quote the
         // command or a health check's output.
-        error: if is_read || task.status.error.is_empty() {
+        error: if can_read || task.status.error.is_empty() {
             task.status.error.clone()
         } else {
             HIDDEN.to_owned()
         },
         exit_code: task.status.exit_code,
         container,
-        command: spec.map_or_else(String::new, |spec| shown_command(spec, is_read)),
+        command: spec.map_or_else(String::new, |spec| shown_command(spec, can_read)),
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
         service_name,
         created_at: nanos(task.created_at),
@@ -353,10 +353,10 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
 }
 
 /// Returns a truncated command, because a task list repeats it for every task.
-fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
+fn shown_command(spec: &TaskSpec, can_read: bool) -> String {
     let image = spec.image.as_ref().map(|image| image.reference.as_str());
     let words =
-        image.into_iter().chain(spec.command.iter().map(String::as_str).filter(|_| is_read));
+        image.into_iter().chain(spec.command.iter().map(String::as_str).filter(|_| can_read));
     let mut text = words.collect::<Vec<_>>().join(" ");
     text.truncate(text.floor_char_boundary(COMMAND_SHOWN_BYTES));
     text
@@ -364,8 +364,8 @@ fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
 
 /// Converts a node to its API message. The role is the node's desired role, while the manager
 /// status reflects its actual state in Raft.
-pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
-    let member = node.raft_id.and_then(|raft_id| standing.of_raft_id(raft_id));
+pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
+    let member = node.raft_id.and_then(|raft_id| raft_status.of_raft_id(raft_id));
     let role = match node.desired_role() {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,
@@ -376,10 +376,10 @@ pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
         Availability::Drain => v1::Availability::Drain,
     };
     let manager = (node.role == Role::Manager).then(|| v1::ManagerStatus {
-        leader: node.raft_id == standing.leader,
+        leader: node.raft_id == raft_status.leader,
         reachability: match node.status {
             NodeStatus::Down => v1::Reachability::Unreachable,
-            NodeStatus::Ready if member.is_some_and(|one| one.is_voter && !one.is_gaining_vote) => {
+            NodeStatus::Ready if member.is_some_and(|member| member.is_voter && !member.is_gaining_vote) => {
                 v1::Reachability::Reachable
             }
             NodeStatus::Ready | NodeStatus::Unknown => v1::Reachability::Unknown,
@@ -427,9 +427,9 @@ mod tests {
     // Covers case 7 in docs/attacks.md.
     #[test]
     fn page_size_is_capped() {
-        for (asked, given) in [(0, 100), (1, 1), (1_000, 1_000), (1_001, 1_000), (u32::MAX, 1_000)]
+        for (requested, expected) in [(0, 100), (1, 1), (1_000, 1_000), (1_001, 1_000), (u32::MAX, 1_000)]
         {
-            assert_eq!(page(asked, "").1, given, "requested {asked}");
+            assert_eq!(page(requested, "").1, expected, "requested {requested}");
         }
         assert_eq!(page(0, "Name").0, Some(Folded::of("name")));
     }
@@ -437,7 +437,7 @@ mod tests {
     // Covers case 7 in docs/attacks.md.
     #[test]
     fn next_cursor_is_set_only_if_more_remain() {
-        let filled = |limit, messages: &[(&str, usize)]| {
+        let fill_page = |limit, messages: &[(&str, usize)]| {
             let mut page = Page::of(limit);
             let message = |bytes| v1::InspectSecretRequest { reference: "x".repeat(bytes) };
             // Stop at the first message that does not fit.
@@ -452,7 +452,7 @@ mod tests {
             (9, &[("a", half), ("b", half - 99), ("c", half)], (2, "b")),
             (9, &[("a", 2 * PAGE_BYTES_MAX), ("b", 1)], (1, "a")),
         ] {
-            assert_eq!(filled(limit, messages), (expected.0, expected.1.to_owned()), "{limit}");
+            assert_eq!(fill_page(limit, messages), (expected.0, expected.1.to_owned()), "{limit}");
         }
     }
 }

@@ -81,8 +81,8 @@ impl Service<Request<Body>> for Dispatch {
             access_server::SERVICE_NAME => answer!(access_server::AccessServer),
             webhook_server::SERVICE_NAME => answer!(webhook_server::WebhookServer),
             _ => {
-                let unknown = errors::no_such_call();
-                Box::pin(async move { Ok(unknown.into_http()) })
+                let status = errors::no_such_call();
+                Box::pin(async move { Ok(status.into_http()) })
             }
         }
     }

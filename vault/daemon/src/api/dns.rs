@@ -45,12 +45,12 @@ impl DnsPort {
     pub(super) async fn refresh(
         &mut self,
         daemon: &Arc<Daemon>,
-        wanted: Option<SocketAddr>,
+        desired: Option<SocketAddr>,
     ) -> Option<String> {
-        if let Some((_, runtime)) = self.0.take_if(|(addr, _)| Some(*addr) != wanted) {
+        if let Some((_, runtime)) = self.0.take_if(|(addr, _)| Some(*addr) != desired) {
             runtime.stop().await;
         }
-        let addr = wanted.filter(|_| self.0.is_none())?;
+        let addr = desired.filter(|_| self.0.is_none())?;
         match start(daemon, addr) {
             Ok(runtime) => {
                 tracing::info!(%addr, "serving DNS");
@@ -69,7 +69,7 @@ fn start(daemon: &Arc<Daemon>, addr: SocketAddr) -> io::Result<SideRuntime> {
     set_socket_send_buffer_size(&tcp, SEND_BUFFER_BYTES)?;
     let runtime = SideRuntime::start("cofferd-dns", NICE);
     let handle = runtime.handle();
-    let _in_runtime = handle.enter();
+    let _guard = handle.enter();
     let udp = DatagramSocket::new(udp)?;
     let tcp = TcpListener::from_std(tcp)?;
     runtime.spawn(serve_udp(udp, Arc::clone(daemon)));
@@ -93,8 +93,8 @@ async fn serve_udp(socket: DatagramSocket, daemon: Arc<Daemon>) {
 
 async fn serve_tcp(listener: TcpListener, daemon: Arc<Daemon>) {
     let slots = ConnectionSlots::new(CONNECTIONS);
-    let open = Arc::new(Semaphore::new(OPEN_MAX));
-    while let Ok(permit) = Arc::clone(&open).acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(OPEN_MAX));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(RETRY).await;
             continue;

@@ -34,9 +34,9 @@ impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
 
 /// Builds the error for a call that this node cannot serve in its current role. The role is also
 /// put in the metadata, for third-party clients.
-fn wrong_role(how: &'static str, error: &CallError) -> Status {
+fn wrong_role(role: &'static str, error: &CallError) -> Status {
     let mut status = Status::new(Code::FailedPrecondition, error.to_string());
-    status.metadata_mut().insert("coffer-standing", MetadataValue::from_static(how));
+    status.metadata_mut().insert("coffer-standing", MetadataValue::from_static(role));
     status
 }
 

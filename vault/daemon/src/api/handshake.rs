@@ -61,7 +61,7 @@ pub(super) struct RejectionLog(Mutex<BTreeMap<LimitKey, Instant>>);
 impl RejectionLog {
     fn is_due(&self, from: IpAddr) -> bool {
         let mut rejections = self.0.lock();
-        rejections.retain(|_, at| at.elapsed() < REJECTION_LOG_INTERVAL);
+        rejections.retain(|_, logged_at| logged_at.elapsed() < REJECTION_LOG_INTERVAL);
         let is_due =
             rejections.len() < LOGGED_ADDRESSES_MAX && !rejections.contains_key(&from.into());
         if is_due {
@@ -78,9 +78,9 @@ impl Handshaker {
         &self,
         wire: Wire,
         from: SocketAddr,
-        waiting: HandshakePermit,
+        permit: HandshakePermit,
     ) -> Option<Connection> {
-        match self.try_handshake(wire, from.ip(), waiting).await {
+        match self.try_handshake(wire, from.ip(), permit).await {
             Ok(connection) => connection,
             // Anyone can trigger these errors, so they must not be able to flood the log.
             Err(error)
@@ -102,28 +102,28 @@ impl Handshaker {
         &self,
         wire: Wire,
         peer: IpAddr,
-        waiting: HandshakePermit,
+        permit: HandshakePermit,
     ) -> io::Result<Option<Connection>> {
-        let HandshakePermit { mut slot, task } = waiting;
-        let late = Instant::now() + Duration::from_millis(HANDSHAKE_MS_MAX);
+        let HandshakePermit { mut slot, task } = permit;
+        let deadline = Instant::now() + Duration::from_millis(HANDSHAKE_MS_MAX);
         wire.set_nodelay()?;
-        let begun = slot.run_while_held(timeout_at(late, NewConnection::read(wire))).await???;
-        let origin = self.arrivals.origin(peer, begun.route);
-        let is_direct = begun.route == Route::Direct;
+        let connection = slot.run_while_held(timeout_at(deadline, NewConnection::read(wire))).await???;
+        let origin = self.arrivals.origin(peer, connection.route);
+        let is_direct = connection.route == Route::Direct;
         if !is_direct {
             slot = self.arrivals.handshake_slot(origin);
         }
         // Allocate the large future only now, because many connections may never send anything.
-        let answering = route_connection(begun, origin.address, &self.tls, &self.daemon);
-        let answering = Box::pin(self.turns.take(answering));
-        let asked = slot.run_while_held(timeout_at(late, answering)).await???;
+        let routing = route_connection(connection, origin.address, &self.tls, &self.daemon);
+        let routing = Box::pin(self.turns.take(routing));
+        let routed = slot.run_while_held(timeout_at(deadline, routing)).await???;
         drop((slot, task));
-        match asked {
+        match routed {
             RoutedConnection::Here(stream) => {
                 self.admit(*stream, origin.address, is_direct).map(Some)
             }
-            RoutedConnection::Leader(spliced) => {
-                Box::pin(self.forward(spliced, origin.address)).await;
+            RoutedConnection::Leader(proxied) => {
+                Box::pin(self.forward(proxied, origin.address)).await;
                 Ok(None)
             }
         }
@@ -136,37 +136,37 @@ impl Handshaker {
         from: IpAddr,
         is_direct: bool,
     ) -> io::Result<Connection> {
-        let proven = peer_identity(&stream)?;
+        let identity = peer_identity(&stream)?;
         let manager = self.daemon.upgrade().and_then(|daemon| daemon.manager().ok());
-        let (rank, end, counted_for) = match (&proven, manager) {
+        let (rank, close_signal, limit_key) = match (&identity, manager) {
             (ProvenIdentity::Node(_) | ProvenIdentity::Peer(_), Some(manager)) => {
                 let state = manager.consensus().view().state;
-                if let ProvenIdentity::Node(claim) = &proven {
-                    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                    let shown = shown.map_or_else(Vec::new, |own| own.to_vec());
-                    self.open.suspects.observe(&shown, claim, &state);
+                if let ProvenIdentity::Node(claim) = &identity {
+                    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                    let certificate = certificate.map_or_else(Vec::new, |leaf| leaf.to_vec());
+                    self.open.suspects.observe(&certificate, claim, &state);
                 }
-                let (caller, node) = caller(&proven, &manager, &state, manager.wall_time().secs());
-                let (rank, counted_for) = limit_class(caller, node, from);
-                (rank, self.open.add(proven.clone(), caller, rank), counted_for)
+                let (caller, node) = caller(&identity, &manager, &state, manager.wall_time().secs());
+                let (rank, limit_key) = limit_class(caller, node, from);
+                (rank, self.open.add(identity.clone(), caller, rank), limit_key)
             }
             _ => (Rank::Stranger, CloseSignal::never(), from.into()),
         };
-        let slot = self.arrivals.connection_slot(from, (rank, counted_for));
-        let peer = NodePeer { proven, address: is_direct.then_some(from), origin: from };
-        Ok(Connection::new(stream, peer, rank, end, slot))
+        let slot = self.arrivals.connection_slot(from, (rank, limit_key));
+        let peer = NodePeer { proven: identity, address: is_direct.then_some(from), origin: from };
+        Ok(Connection::new(stream, peer, rank, close_signal, slot))
     }
 
     /// Forwards a connection to the leader until either side closes it.
-    async fn forward(&self, spliced: ProxiedConnection, from: IpAddr) {
+    async fn forward(&self, proxied: ProxiedConnection, from: IpAddr) {
         let mut slot = self.arrivals.forwarded_slot(from);
         let start = Instant::now();
-        let carried = slot.run_while_held(spliced.proxy(&self.daemon)).await.flatten();
+        let result = slot.run_while_held(proxied.proxy(&self.daemon)).await.flatten();
         if is_node_connection(start.elapsed()) {
             // Remember the address, because the node will reconnect shortly.
             self.arrivals.mark_authenticated(from);
         }
-        if let Err(error) = carried {
+        if let Err(error) = result {
             tracing::debug!(%from, %error, "a connection to the leader failed");
         }
     }
@@ -188,9 +188,9 @@ fn peer_identity(stream: &TlsStream<RecordingWire>) -> io::Result<ProvenIdentity
     if session.server_name() == Some(PEER_LINK) {
         return proven_key(session).map(ProvenIdentity::Peer);
     }
-    let own = session.peer_certificates().and_then(|chain| chain.first());
-    let Some(own) = own else { return Ok(ProvenIdentity::Nothing) };
-    let claim = Claim::of(own).map_err(io::Error::other)?;
+    let leaf = session.peer_certificates().and_then(|chain| chain.first());
+    let Some(leaf) = leaf else { return Ok(ProvenIdentity::Nothing) };
+    let claim = Claim::of(leaf).map_err(io::Error::other)?;
     let is_returning = session.alpn_protocol() == Some(ALPN_RETURN);
     Ok(if is_returning { ProvenIdentity::Key(claim) } else { ProvenIdentity::Node(claim) })
 }

@@ -115,8 +115,8 @@ pub(super) type Incoming = ReceiverStream<io::Result<Connection>>;
 
 /// Creates the channel that feeds connections to a gRPC server.
 pub(super) fn incoming() -> (mpsc::Sender<io::Result<Connection>>, Incoming) {
-    let (sorted, connections) = mpsc::channel(SERVER_QUEUE_MAX);
-    (sorted, ReceiverStream::new(connections))
+    let (sender, connections) = mpsc::channel(SERVER_QUEUE_MAX);
+    (sender, ReceiverStream::new(connections))
 }
 
 /// A local client's socket, or the in-memory pipe that carries a remote client's decrypted bytes.
@@ -149,13 +149,13 @@ pub(super) struct RemotePeer {
 /// errors are not fatal.
 pub(super) async fn route_connections(socket: UnixListener, servers: Servers) {
     let slots = ConnectionSlots::new(CONNECTIONS);
-    let open = Arc::new(Semaphore::new(OPEN_MAX));
-    let runtime_of = |peer: &Peer| {
+    let permits = Arc::new(Semaphore::new(OPEN_MAX));
+    let runtime_for = |peer: &Peer| {
         if (servers.is_owner)(peer) { Handle::current() } else { servers.callers.clone() }
     };
     loop {
         let connection = tokio::select! {
-            connection = accept(&socket, &slots, &open, runtime_of) => connection,
+            connection = accept(&socket, &slots, &permits, runtime_for) => connection,
             () = servers.owner.closed() => return,
         };
         tokio::spawn(route(connection, servers.clone()));
@@ -165,10 +165,10 @@ pub(super) async fn route_connections(socket: UnixListener, servers: Servers) {
 async fn accept(
     socket: &UnixListener,
     slots: &Arc<ConnectionSlots>,
-    open: &Arc<Semaphore>,
-    runtime_of: impl Fn(&Peer) -> Handle,
+    permits: &Arc<Semaphore>,
+    runtime_for: impl Fn(&Peer) -> Handle,
 ) -> Connection {
-    let open = Arc::clone(open).acquire_owned().await.ok();
+    let permit = Arc::clone(permits).acquire_owned().await.ok();
     loop {
         let accepted = socket.accept().await.and_then(|(stream, _)| {
             let peer = stream.peer_cred()?;
@@ -185,8 +185,8 @@ async fn accept(
             // Register the socket with the runtime that serves it, or each message would wake two
             // threads.
             let stream = stream.into_std()?;
-            let runtime = runtime_of(&peer);
-            let _in_runtime = runtime.enter();
+            let runtime = runtime_for(&peer);
+            let _guard = runtime.enter();
             Ok((UnixStream::from_std(stream)?, peer))
         });
         match accepted {
@@ -194,7 +194,7 @@ async fn accept(
                 let stream = Corked::new(Either::Left(stream));
                 let peeked = VecDeque::new();
                 let slot = Some(slots.take(peer.counted_as));
-                return Connection { stream, peer, cut: None, peeked, slot, _open: open };
+                return Connection { stream, peer, cut: None, peeked, slot, _open: permit };
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -236,9 +236,9 @@ impl Connection {
 
     /// Writes a final response, then reads until the peer disconnects. Closing with unread bytes
     /// could discard the response.
-    pub(super) async fn send_final_response(mut self, answer: &[u8]) {
+    pub(super) async fn send_final_response(mut self, response: &[u8]) {
         self.stream.uncork();
-        if self.write_all(answer).await.is_ok() && self.shutdown().await.is_ok() {
+        if self.write_all(response).await.is_ok() && self.shutdown().await.is_ok() {
             tokio::io::copy(&mut self, &mut tokio::io::sink()).await.ok();
         }
     }
@@ -250,46 +250,46 @@ impl Connection {
         let is_remote = peer.proof.is_some();
         let limit = if is_remote { REMOTE_GREETING_TIMEOUT } else { LOCAL_GREETING_TIMEOUT };
         let greeting = timeout(limit, greeting(stream, peeked));
-        let greeted = match slot {
+        let result = match slot {
             Some(slot) => slot.run_while_held(greeting).await.ok()?,
             None => greeting.await,
         };
-        greeted.ok()?.ok()
+        result.ok()?.ok()
     }
 }
 
-async fn greeting(stream: &mut Stream, kept: &mut VecDeque<u8>) -> io::Result<bool> {
+async fn greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<bool> {
     let mut peeked = [0; GREETING_BYTES];
     let mut length = 0;
     while length < GREETING_BYTES {
-        let read = stream.read(&mut peeked[length..]).await?;
-        if read == 0 {
+        let count = stream.read(&mut peeked[length..]).await?;
+        if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        length += read;
+        length += count;
         if !peeked[..length].iter().zip(PREFACE).all(|(peeked, preface)| peeked == preface) {
-            kept.extend(&peeked[..length]);
-            return request(stream, kept).await.map(|()| false);
+            buffered.extend(&peeked[..length]);
+            return request(stream, buffered).await.map(|()| false);
         }
     }
-    kept.extend(peeked);
+    buffered.extend(peeked);
     Ok(true)
 }
 
 /// Reads until the end of the first request's headers.
-async fn request(stream: &mut Stream, kept: &mut VecDeque<u8>) -> io::Result<()> {
-    let mut part = [0; 4096];
-    while kept.len() < REQUEST_BYTES_MAX {
-        let ends = kept.iter().rev().take(part.len() + 3);
-        let peeked: Vec<u8> = ends.copied().collect();
+async fn request(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<()> {
+    let mut chunk = [0; 4096];
+    while buffered.len() < REQUEST_BYTES_MAX {
+        let tail = buffered.iter().rev().take(chunk.len() + 3);
+        let peeked: Vec<u8> = tail.copied().collect();
         // Search all of the last read, in reverse, for the blank line that ends the headers. Part
         // of the body may follow it.
         if peeked.windows(4).any(|end| end == b"\n\r\n\r") {
             return Ok(());
         }
-        match stream.read(&mut part).await? {
+        match stream.read(&mut chunk).await? {
             0 => return Ok(()),
-            length => kept.extend(&part[..length]),
+            length => buffered.extend(&chunk[..length]),
         }
     }
     Ok(())
@@ -307,25 +307,25 @@ impl DisconnectWatcher {
     /// Waits until the peer disconnects or the slot is lost. A half-closed connection does not
     /// count, because the peer may still be reading.
     pub(super) async fn gone(self) {
-        let Self { descriptor, cut, slot: place } = self;
-        match place {
-            Some(mut slot) => drop(slot.run_while_held(hung_up(descriptor, cut)).await),
-            None => hung_up(descriptor, cut).await,
+        let Self { descriptor, cut: closed, slot } = self;
+        match slot {
+            Some(mut slot) => drop(slot.run_while_held(hung_up(descriptor, closed)).await),
+            None => hung_up(descriptor, closed).await,
         }
     }
 }
 
-async fn hung_up(descriptor: Option<OwnedFd>, cut: Option<oneshot::Receiver<Infallible>>) {
-    if let Some(cut) = cut {
-        cut.await.ok();
+async fn hung_up(descriptor: Option<OwnedFd>, closed: Option<oneshot::Receiver<Infallible>>) {
+    if let Some(closed) = closed {
+        closed.await.ok();
     }
     let Some(descriptor) = descriptor else { return };
     loop {
         tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
-        let mut asked = [PollFd::new(&descriptor, PollFlags::empty())];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let is_gone = poll(&mut asked, Some(&now)).is_ok()
-            && asked[0].revents().intersects(PollFlags::HUP | PollFlags::ERR);
+        let mut fds = [PollFd::new(&descriptor, PollFlags::empty())];
+        let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let is_gone = poll(&mut fds, Some(&no_wait)).is_ok()
+            && fds[0].revents().intersects(PollFlags::HUP | PollFlags::ERR);
         if is_gone {
             return;
         }
@@ -404,31 +404,31 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_local_connection_times_out() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("socket");
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
         let slots = ConnectionSlots::new(CONNECTIONS);
-        let open = Arc::new(Semaphore::new(1));
+        let permits = Arc::new(Semaphore::new(1));
         let _client = UnixStream::connect(&path).await.unwrap();
-        let mut connection = accept(&socket, &slots, &open, |_| Handle::current()).await;
+        let mut connection = accept(&socket, &slots, &permits, |_| Handle::current()).await;
         assert_eq!(timeout(2 * LOCAL_GREETING_TIMEOUT, connection.greeting()).await, Ok(None));
     }
 
     // Covers case 53 in docs/attacks.md.
     #[tokio::test]
     async fn evicted_connection_counts_until_closed() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("socket");
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
         let slots = ConnectionSlots::new(Share { total: 1, each: 1 });
-        let open = Arc::new(Semaphore::new(2));
-        let mut others = Vec::new();
+        let permits = Arc::new(Semaphore::new(2));
+        let mut clients = Vec::new();
         for _ in 0..3 {
-            others.push(UnixStream::connect(&path).await.unwrap());
+            clients.push(UnixStream::connect(&path).await.unwrap());
         }
-        let first = accept(&socket, &slots, &open, |_| Handle::current()).await;
-        let _second = accept(&socket, &slots, &open, |_| Handle::current()).await;
-        let mut third = Box::pin(accept(&socket, &slots, &open, |_| Handle::current()));
+        let first = accept(&socket, &slots, &permits, |_| Handle::current()).await;
+        let _second = accept(&socket, &slots, &permits, |_| Handle::current()).await;
+        let mut third = Box::pin(accept(&socket, &slots, &permits, |_| Handle::current()));
         assert!(poll_immediate(&mut third).await.is_none(), "two connections are already open");
         drop(first);
         third.await;

@@ -53,14 +53,14 @@ impl Connection {
         stream: TlsStream<RecordingWire>,
         peer: NodePeer,
         rank: Rank,
-        end: CloseSignal,
+        close_signal: CloseSignal,
         slot: ConnectionSlot,
     ) -> Self {
         let allowance = (rank == Rank::Stranger).then(|| StrangerAllowance {
             bytes_left: STRANGER_BYTES_MAX,
             over: Box::pin(sleep(STRANGER_CONNECTION_TTL)),
         });
-        Self { stream: Corked::new(stream), peer, rank, end, slot, allowance }
+        Self { stream: Corked::new(stream), peer, rank, end: close_signal, slot, allowance }
     }
 
     /// Returns an error if the connection must close. Otherwise, registers the waker. Also called
@@ -69,8 +69,8 @@ impl Connection {
         self.end.poll(context)?;
         self.slot.poll(context)?;
         if let Some(allowance) = &mut self.allowance {
-            let is_over = allowance.over.as_mut().poll(context).is_ready();
-            return if is_over { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) };
+            let is_expired = allowance.over.as_mut().poll(context).is_ready();
+            return if is_expired { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) };
         }
         Ok(())
     }
@@ -94,8 +94,8 @@ impl AsyncRead for Connection {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         if let Some(allowance) = &mut self.allowance {
-            let left = allowance.bytes_left.checked_sub(buffer.filled().len() - before);
-            allowance.bytes_left = left.ok_or(io::ErrorKind::QuotaExceeded)?;
+            let remaining = allowance.bytes_left.checked_sub(buffer.filled().len() - before);
+            allowance.bytes_left = remaining.ok_or(io::ErrorKind::QuotaExceeded)?;
         }
         Poll::Ready(Ok(()))
     }

@@ -72,14 +72,14 @@ async fn serve(
         ($server:ident, $inner:expr) => {
             service!($server, $inner, PEER_MESSAGE_BYTES_MAX)
         };
-        ($server:ident, $inner:expr, $most:expr) => {
+        ($server:ident, $inner:expr, $max_bytes:expr) => {
             $server::from_arc($inner)
-                .max_decoding_message_size($most)
+                .max_decoding_message_size($max_bytes)
                 .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
         };
     }
     macro_rules! served {
-        ($waiting:expr, $stop:expr) => {
+        ($connections:expr, $stop:expr) => {
             Server::builder()
                 .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
                 .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -97,46 +97,46 @@ async fn serve(
                 .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(AuditRelayServer, Arc::clone(&daemon), AUDIT_PAGE_BYTES_MAX))
                 .add_service(service!(NodeCaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
-                .serve_with_incoming_shutdown(ReceiverStream::new($waiting), $stop)
+                .serve_with_incoming_shutdown(ReceiverStream::new($connections), $stop)
         };
     }
-    let (few, of_few) = mpsc::channel(1);
-    let (crowd, of_crowd) = mpsc::channel(1);
-    let (strangers, of_strangers) = mpsc::channel(1);
-    let connections = Connections { few, crowd, strangers };
-    let open = OpenConnections::default();
-    let arrivals = NodePortSlots::default();
-    let turns = Arc::clone(&daemon.turns);
+    let (main_tx, main_rx) = mpsc::channel(1);
+    let (overflow_tx, overflow_rx) = mpsc::channel(1);
+    let (strangers_tx, strangers_rx) = mpsc::channel(1);
+    let connections = Connections { few: main_tx, crowd: overflow_tx, strangers: strangers_tx };
+    let open_connections = OpenConnections::default();
+    let slots = NodePortSlots::default();
+    let limiter = Arc::clone(&daemon.turns);
     let rejections = RejectionLog::default();
-    let daemon_of = Arc::downgrade(&daemon);
-    let handshaker = Handshaker { tls, daemon: daemon_of, open, arrivals, turns, rejections };
+    let weak_daemon = Arc::downgrade(&daemon);
+    let handshaker = Handshaker { tls, daemon: weak_daemon, open: open_connections, arrivals: slots, turns: limiter, rejections };
     let handshaker = Arc::new(handshaker);
-    let keeping = Arc::clone(&handshaker);
+    let monitored = Arc::clone(&handshaker);
     let manager = daemon.manager().ok();
     // All servers stop together, including when this task is dropped.
-    let (stopping, stopped) = watch::channel(());
-    let stop_beside = || {
+    let (stop_tx, stopped) = watch::channel(());
+    let stop_signal = || {
         let mut stopped = stopped.clone();
         async move { drop(stopped.changed().await) }
     };
-    let strangers = unauthenticated::serve(Arc::clone(&daemon), of_strangers, stop_beside());
+    let strangers = unauthenticated::serve(Arc::clone(&daemon), strangers_rx, stop_signal());
     let strangers = daemon.node_runtime.spawn(strangers);
-    let beside = daemon.node_runtime.spawn(served!(of_crowd, stop_beside()));
-    let serving = served!(of_few, async move {
+    let overflow_server = daemon.node_runtime.spawn(served!(overflow_rx, stop_signal()));
+    let serving = served!(main_rx, async move {
         stop.await;
-        drop(stopping);
+        drop(stop_tx);
     });
     let serving = async {
-        let served = serving.await;
+        let main_result = serving.await;
         // These tasks either stopped on request or were canceled with their runtime.
-        let beside = beside.await.unwrap_or(Ok(()));
-        strangers.await.unwrap_or(Ok(())).and(beside).and(served)
+        let overflow_result = overflow_server.await.unwrap_or(Ok(()));
+        strangers.await.unwrap_or(Ok(())).and(overflow_result).and(main_result)
     };
     // Use a single task, so that dropping it frees the port immediately for a rejoin.
     tokio::select! {
-        served = serving => served,
+        result = serving => result,
         () = accept(port.listener, handshaker, connections) => Ok(()),
-        () = monitor_connections(&keeping, manager) => Ok(()),
+        () = monitor_connections(&monitored, manager) => Ok(()),
     }
 }
 
@@ -150,16 +150,16 @@ struct Connections {
 }
 
 impl Connections {
-    async fn take(self, greeting: impl Future<Output = Option<Connection>>, is_crowd: bool) {
-        let Some(connection) = greeting.await else { return };
-        let way = match connection.rank {
+    async fn take(self, handshake: impl Future<Output = Option<Connection>>, is_busy: bool) {
+        let Some(connection) = handshake.await else { return };
+        let queue = match connection.rank {
             Rank::Stranger => &self.strangers,
-            Rank::Node if is_crowd => &self.crowd,
+            Rank::Node if is_busy => &self.crowd,
             // Traffic between managers must not wait behind other nodes.
             Rank::Node | Rank::Manager => &self.few,
         };
         // The channel is closed only while the server is shutting down.
-        way.send(Ok(connection)).await.ok();
+        queue.send(Ok(connection)).await.ok();
     }
 }
 
@@ -181,13 +181,13 @@ async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connec
             Ok((stream, from)) => {
                 let Some(daemon) = handshaker.daemon.upgrade() else { return };
                 let origin = handshaker.arrivals.origin(from.ip(), Route::Direct);
-                let waiting =
+                let permit =
                     HandshakePermit { slot: handshaker.arrivals.handshake_slot(origin), task };
-                let is_crowd = handshaker.arrivals.is_busy();
+                let is_busy = handshaker.arrivals.is_busy();
                 let handshaker = Arc::clone(&handshaker);
-                let greeting = async move { handshaker.handshake(stream, from, waiting).await };
-                let taken = connections.clone().take(greeting, is_crowd);
-                drop(if is_crowd { daemon.node_runtime.spawn(taken) } else { tokio::spawn(taken) });
+                let handshake = async move { handshaker.handshake(stream, from, permit).await };
+                let routing = connections.clone().take(handshake, is_busy);
+                drop(if is_busy { daemon.node_runtime.spawn(routing) } else { tokio::spawn(routing) });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");

@@ -66,19 +66,19 @@ impl ByRank {
 
 impl Default for NodePortSlots {
     fn default() -> Self {
-        let places = |total| ConnectionSlots::new(Share { total, each: total });
-        let of_nodes = Share { total: NODE_HANDSHAKES_MAX, each: NODE_HANDSHAKES_EACH_MAX };
+        let new_slots = |total| ConnectionSlots::new(Share { total, each: total });
+        let node_share = Share { total: NODE_HANDSHAKES_MAX, each: NODE_HANDSHAKES_EACH_MAX };
         Self {
             known: Mutex::default(),
             handshakes: ByRank {
-                strangers: places(STRANGER_HANDSHAKES_MAX),
-                nodes: ConnectionSlots::new(of_nodes),
-                managers: places(MANAGER_HANDSHAKES_MAX),
+                strangers: new_slots(STRANGER_HANDSHAKES_MAX),
+                nodes: ConnectionSlots::new(node_share),
+                managers: new_slots(MANAGER_HANDSHAKES_MAX),
             },
             connections: ByRank {
-                strangers: places(STRANGERS_MAX),
-                nodes: places(NODE_CONNECTIONS_MAX),
-                managers: places(MANAGER_CONNECTIONS_MAX),
+                strangers: new_slots(STRANGERS_MAX),
+                nodes: new_slots(NODE_CONNECTIONS_MAX),
+                managers: new_slots(MANAGER_CONNECTIONS_MAX),
             },
         }
     }
@@ -104,12 +104,12 @@ impl NodePortSlots {
     pub(super) fn connection_slot(
         &self,
         from: IpAddr,
-        (proven, key): (Rank, LimitKey),
+        (rank, key): (Rank, LimitKey),
     ) -> ConnectionSlot {
         if matches!(key, LimitKey::Node(_)) {
             self.mark_authenticated(from);
         }
-        self.connections.of(proven).take(key)
+        self.connections.of(rank).take(key)
     }
 
     /// Takes a slot for a forwarded connection, whose authentication is not visible to this node.
@@ -140,24 +140,24 @@ mod tests {
     // Covers case 52 in docs/attacks.md.
     #[test]
     fn forged_certificates_cannot_evict_node_connections() {
-        let arrivals = NodePortSlots::default();
+        let slots = NodePortSlots::default();
         // Each host has its own address and node ID.
-        let arrive = |caller, host: u16| {
+        let connect = |caller, host: u16| {
             let [high, low] = host.to_be_bytes();
             let from = Ipv4Addr::new(10, 0, high, low).into();
             let mut entropy = [0; ENTROPY_BYTES];
             entropy[..2].copy_from_slice(&[high, low]);
             let node = NodeId::from_entropy(entropy);
-            arrivals.connection_slot(from, limit_class(caller, Some(node), from))
+            slots.connection_slot(from, limit_class(caller, Some(node), from))
         };
-        let mut of_worker = [0; 2].map(|host| arrive(Caller::Worker, host));
+        let mut worker_slots = [0; 2].map(|host| connect(Caller::Worker, host));
         let forged = (1_u16..).take(NODE_CONNECTIONS_MAX);
-        let forged: Vec<_> = forged.map(|host| arrive(Caller::Certified, host)).collect();
+        let forged: Vec<_> = forged.map(|host| connect(Caller::Certified, host)).collect();
         let mut context = Context::from_waker(Waker::noop());
-        for place in &mut of_worker {
-            place.poll(&mut context).unwrap();
+        for slot in &mut worker_slots {
+            slot.poll(&mut context).unwrap();
         }
-        assert_eq!(arrivals.connections.taken(), NODE_CONNECTIONS_MAX);
-        drop((of_worker, forged));
+        assert_eq!(slots.connections.taken(), NODE_CONNECTIONS_MAX);
+        drop((worker_slots, forged));
     }
 }

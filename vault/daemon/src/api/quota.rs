@@ -53,16 +53,16 @@ impl Reservation {
     /// Grows the reservation to at least `kib`.
     fn hold(&self, kib: usize) -> Result<(), Status> {
         let mut permit = self.permit.lock();
-        let has = permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = u32::try_from(kib.saturating_sub(has)).unwrap_or(u32::MAX);
-        let Ok(more) = Arc::clone(&self.quota).try_acquire_many_owned(more) else {
+        let current_kib = permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let extra_kib = u32::try_from(kib.saturating_sub(current_kib)).unwrap_or(u32::MAX);
+        let Ok(extra) = Arc::clone(&self.quota).try_acquire_many_owned(extra_kib) else {
             return Err(Status::resource_exhausted(
                 "too many large requests in progress: wait for some of them to finish",
             ));
         };
         match permit.as_mut() {
-            Some(permit) => permit.merge(more),
-            None => *permit = Some(more),
+            Some(permit) => permit.merge(extra),
+            None => *permit = Some(extra),
         }
         Ok(())
     }
@@ -82,11 +82,11 @@ impl AsRef<[u8]> for ReservedBytes {
 
 /// Ties a frame to the reservation. HTTP/2 takes a whole frame as soon as one byte can be sent, and
 /// buffers it until the peer reads it.
-fn reserve_frame(frame: Frame<Bytes>, reserved: &Arc<Reservation>) -> Result<Frame<Bytes>, Status> {
+fn reserve_frame(frame: Frame<Bytes>, reservation: &Arc<Reservation>) -> Result<Frame<Bytes>, Status> {
     if let Some(data) = frame.data_ref() {
-        reserved.hold(data.len().div_ceil(1 << 10))?;
+        reservation.hold(data.len().div_ceil(1 << 10))?;
     }
-    Ok(frame.map_data(|data| Bytes::from_owner(ReservedBytes(data, Arc::clone(reserved)))))
+    Ok(frame.map_data(|data| Bytes::from_owner(ReservedBytes(data, Arc::clone(reservation)))))
 }
 
 impl Quotas {
@@ -99,23 +99,23 @@ impl Quotas {
     pub(super) fn meter(
         &self,
         key: LimitKey,
-        terms: CallLimits,
+        limits: CallLimits,
         body: Body,
     ) -> Result<(Body, Arc<Reservation>), Status> {
-        let reserved = Reservation { quota: self.of(key), permit: Mutex::default() };
-        reserved.hold(terms.least_kib)?;
-        let reserved = Arc::new(reserved);
+        let reservation = Reservation { quota: self.of(key), permit: Mutex::default() };
+        reservation.hold(limits.least_kib)?;
+        let reservation = Arc::new(reservation);
         let metered = Metered {
             body,
-            longest: terms.longest,
-            reserved: Arc::clone(&reserved),
+            longest: limits.longest,
+            reserved: Arc::clone(&reservation),
             head: Vec::new(),
             missing: 0,
-            is_awaited: terms.is_prompt,
-            begun: terms.is_prompt.then(Instant::now),
+            is_awaited: limits.is_prompt,
+            begun: limits.is_prompt.then(Instant::now),
             late: None,
         };
-        Ok((Body::new(metered), reserved))
+        Ok((Body::new(metered), reservation))
     }
 }
 
@@ -143,8 +143,8 @@ impl Metered {
     fn follow(&mut self, mut data: &[u8]) -> Result<(), Status> {
         while !data.is_empty() {
             if self.missing > 0 {
-                let more = self.missing.min(data.len());
-                (self.missing, data) = (self.missing - more, &data[more..]);
+                let consumed = self.missing.min(data.len());
+                (self.missing, data) = (self.missing - consumed, &data[consumed..]);
                 continue;
             }
             let (head, rest) = data.split_at(data.len().min(HEAD_BYTES - self.head.len()));
@@ -168,9 +168,9 @@ impl Metered {
     /// Reserves memory for a message. A call holds enough for its largest message so far.
     fn reserve(&self, length: usize) -> Result<(), Status> {
         if length > self.longest {
-            let most = self.longest;
+            let max = self.longest;
             return Err(Status::out_of_range(format!(
-                "message is {length} bytes, but the limit is {most}"
+                "message is {length} bytes, but the limit is {max}"
             )));
         }
         self.reserved.hold(length.div_ceil(1 << 10))
@@ -185,17 +185,17 @@ impl hyper::body::Body for Metered {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
-        if polled.is_pending() && self.is_awaited {
+        let poll = Pin::new(&mut self.body).poll_frame(context);
+        if poll.is_pending() && self.is_awaited {
             let deadline = self.begun.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
             self.late.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         }
-        if self.late.as_mut().is_some_and(|late| late.as_mut().poll(context).is_ready()) {
+        if self.late.as_mut().is_some_and(|timer| timer.as_mut().poll(context).is_ready()) {
             return Poll::Ready(Some(Err(Status::deadline_exceeded(
                 "the message did not arrive in time",
             ))));
         }
-        let frame = ready!(polled);
+        let frame = ready!(poll);
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
@@ -213,18 +213,18 @@ impl hyper::body::Body for Metered {
 /// produces each message only when there is room to send it.
 pub(super) async fn meter_response(
     response: Response<Body>,
-    reserved: Arc<Reservation>,
+    reservation: Arc<Reservation>,
 ) -> Response<Body> {
     let (head, mut body) = response.into_parts();
     let first = match poll_fn(|context| Poll::Ready(Pin::new(&mut body).poll_frame(context))).await
     {
-        Poll::Ready(Some(Ok(frame))) => match reserve_frame(frame, &reserved) {
+        Poll::Ready(Some(Ok(frame))) => match reserve_frame(frame, &reservation) {
             Ok(frame) => Poll::Ready(Some(Ok(frame))),
-            Err(refused) => return refused.into_http(),
+            Err(status) => return status.into_http(),
         },
         other => other,
     };
-    Response::from_parts(head, Body::new(MeteredResponse { first, body, reserved }))
+    Response::from_parts(head, Body::new(MeteredResponse { first, body, reserved: reservation }))
 }
 
 /// A response body that has not been sent yet.
@@ -304,8 +304,8 @@ mod tests {
             if self.0.is_empty() {
                 return Poll::Pending;
             }
-            let said = self.0.remove(0);
-            Poll::Ready(Some(Ok(Frame::data(said.into()))))
+            let chunk = self.0.remove(0);
+            Poll::Ready(Some(Ok(Frame::data(chunk.into()))))
         }
     }
 
@@ -317,47 +317,47 @@ mod tests {
     async fn feed(
         quotas: &Quotas,
         key: LimitKey,
-        said: Vec<Vec<u8>>,
+        chunks: Vec<Vec<u8>>,
     ) -> (Result<(), tonic::Code>, Arc<Reservation>) {
-        let count = said.len();
-        let (mut body, reserved) = quotas
-            .meter(key, TERMS, Body::new(ScriptedBody(said)))
+        let count = chunks.len();
+        let (mut body, reservation) = quotas
+            .meter(key, TERMS, Body::new(ScriptedBody(chunks)))
             .expect("the quota is not exhausted");
         for _ in 0..count {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
             if let Err(status) = frame.expect("the body has another frame") {
-                return (Err(status.code()), reserved);
+                return (Err(status.code()), reservation);
             }
         }
-        (Ok(()), reserved)
+        (Ok(()), reservation)
     }
 
     // Covers cases 50, 52 in docs/attacks.md.
     #[tokio::test]
     async fn quota_is_shared_by_a_callers_calls() {
         let quotas = Quotas::default();
-        let longest = 4 << 20;
-        let one = LimitKey::User(1);
-        let other = LimitKey::User(2);
-        let mut all = Vec::new();
-        for _ in 0..CALLER_QUOTA_KIB / (longest >> 10) {
+        let max_bytes = 4 << 20;
+        let user = LimitKey::User(1);
+        let other_user = LimitKey::User(2);
+        let mut reservations = Vec::new();
+        for _ in 0..CALLER_QUOTA_KIB / (max_bytes >> 10) {
             // Split the header across two chunks.
-            let first = head(longest)[..2].to_vec();
-            let second = head(longest)[2..].to_vec();
-            let (heard, reserved) = feed(&quotas, one, vec![first, second]).await;
-            assert_eq!(heard, Ok(()));
-            all.push(reserved);
+            let first = head(max_bytes)[..2].to_vec();
+            let second = head(max_bytes)[2..].to_vec();
+            let (result, reservation) = feed(&quotas, user, vec![first, second]).await;
+            assert_eq!(result, Ok(()));
+            reservations.push(reservation);
         }
-        let refused = Err(tonic::Code::ResourceExhausted);
-        assert_eq!(feed(&quotas, one, vec![head(1)]).await.0, refused);
-        assert_eq!(feed(&quotas, other, vec![head(longest)]).await.0, Ok(()));
-        all.pop();
+        let exhausted = Err(tonic::Code::ResourceExhausted);
+        assert_eq!(feed(&quotas, user, vec![head(1)]).await.0, exhausted);
+        assert_eq!(feed(&quotas, other_user, vec![head(max_bytes)]).await.0, Ok(()));
+        reservations.pop();
         // A call with many messages reserves only enough for the largest.
-        let short = [head(9), vec![0; 9]].concat();
-        let messages = vec![head(longest), vec![0; longest], short.repeat(1_000)];
-        assert_eq!(feed(&quotas, one, messages).await.0, Ok(()));
-        let too_long = vec![head(longest + 1)];
-        assert_eq!(feed(&quotas, other, too_long).await.0, Err(tonic::Code::OutOfRange));
+        let short_message = [head(9), vec![0; 9]].concat();
+        let messages = vec![head(max_bytes), vec![0; max_bytes], short_message.repeat(1_000)];
+        assert_eq!(feed(&quotas, user, messages).await.0, Ok(()));
+        let too_long = vec![head(max_bytes + 1)];
+        assert_eq!(feed(&quotas, other_user, too_long).await.0, Err(tonic::Code::OutOfRange));
     }
 
     // Covers case 50 in docs/attacks.md.
@@ -365,75 +365,75 @@ mod tests {
     async fn unread_responses_count_against_the_quota() {
         let quotas = Quotas::default();
         let key = LimitKey::User(1);
-        let large = 4 << 20;
-        let answered = async || {
-            let (_, reserved) =
+        let response_bytes = 4 << 20;
+        let respond = async || {
+            let (_, reservation) =
                 quotas.meter(key, TERMS, Body::empty()).expect("the quota is not exhausted");
-            meter_response(Response::new(Body::new(ScriptedBody(vec![vec![0; large]]))), reserved)
+            meter_response(Response::new(Body::new(ScriptedBody(vec![vec![0; response_bytes]]))), reservation)
                 .await
         };
         let mut unread = Vec::new();
-        for _ in 0..CALLER_QUOTA_KIB / (large >> 10) {
-            let response = answered().await;
+        for _ in 0..CALLER_QUOTA_KIB / (response_bytes >> 10) {
+            let response = respond().await;
             assert!(!response.headers().contains_key("grpc-status"));
             unread.push(response);
         }
-        let refused = answered().await;
+        let refused = respond().await;
         let code = i32::from(tonic::Code::ResourceExhausted).to_string();
         assert_eq!(refused.headers()["grpc-status"], code.as_str());
         // A frame handed to HTTP/2 still counts until it is sent.
-        let mut given = unread.pop().unwrap().into_body();
-        let frame = poll_fn(|context| Pin::new(&mut given).poll_frame(context)).await;
-        drop(given);
-        assert!(answered().await.headers().contains_key("grpc-status"));
+        let mut body = unread.pop().unwrap().into_body();
+        let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        drop(body);
+        assert!(respond().await.headers().contains_key("grpc-status"));
         drop(frame);
-        assert!(!answered().await.headers().contains_key("grpc-status"));
+        assert!(!respond().await.headers().contains_key("grpc-status"));
     }
 
     // Covers case 52 in docs/attacks.md.
     #[tokio::test(start_paused = true)]
     async fn incomplete_message_times_out() {
-        let short = [head(9), vec![0; 9]].concat();
-        for (is_prompt, said, is_late) in [
+        let short_message = [head(9), vec![0; 9]].concat();
+        for (is_prompt, chunks, times_out) in [
             (false, vec![], false),
             (true, vec![], true),
-            (true, vec![&short[..]], false),
-            (false, vec![&short[..3]], true),
-            (false, vec![&short[..3], &short[3..]], false),
-            (false, vec![&short[..], &short[..10]], true),
+            (true, vec![&short_message[..]], false),
+            (false, vec![&short_message[..3]], true),
+            (false, vec![&short_message[..3], &short_message[3..]], false),
+            (false, vec![&short_message[..], &short_message[..10]], true),
         ] {
-            let expected = is_late.then_some(tonic::Code::DeadlineExceeded);
+            let expected = times_out.then_some(tonic::Code::DeadlineExceeded);
             assert_eq!(
-                stall_error(CallLimits { is_prompt, ..TERMS }, &said).await,
+                stall_error(CallLimits { is_prompt, ..TERMS }, &chunks).await,
                 expected,
-                "{said:?}"
+                "{chunks:?}"
             );
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn first_message_deadline_includes_admission_time() {
-        let terms = CallLimits { is_prompt: true, ..TERMS };
-        let silence = Body::new(ScriptedBody(Vec::new()));
-        let begun = Instant::now();
-        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, silence).unwrap();
-        sleep_until(begun + MESSAGE_RECEIVE_TIMEOUT / 2).await;
+        let limits = CallLimits { is_prompt: true, ..TERMS };
+        let empty_body = Body::new(ScriptedBody(Vec::new()));
+        let start = Instant::now();
+        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, limits, empty_body).unwrap();
+        sleep_until(start + MESSAGE_RECEIVE_TIMEOUT / 2).await;
         poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.unwrap().unwrap_err();
-        assert_eq!(begun.elapsed().as_secs(), MESSAGE_RECEIVE_TIMEOUT.as_secs());
+        assert_eq!(start.elapsed().as_secs(), MESSAGE_RECEIVE_TIMEOUT.as_secs());
     }
 
     /// Returns the error, if any, for a call that sends these chunks and then stalls.
-    async fn stall_error(terms: CallLimits, said: &[&[u8]]) -> Option<tonic::Code> {
-        let body = Body::new(ScriptedBody(said.iter().map(|part| part.to_vec()).collect()));
-        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, body).unwrap();
+    async fn stall_error(limits: CallLimits, chunks: &[&[u8]]) -> Option<tonic::Code> {
+        let body = Body::new(ScriptedBody(chunks.iter().map(|part| part.to_vec()).collect()));
+        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, limits, body).unwrap();
         let mut next = async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
-        for _ in said {
+        for _ in chunks {
             next()
                 .await
                 .expect("the body has another frame")
                 .expect("the frame arrives before the deadline");
         }
-        let ended = tokio::time::timeout(2 * MESSAGE_RECEIVE_TIMEOUT, next()).await.ok().flatten();
-        ended.map(|frame| frame.unwrap_err().code())
+        let last_frame = tokio::time::timeout(2 * MESSAGE_RECEIVE_TIMEOUT, next()).await.ok().flatten();
+        last_frame.map(|frame| frame.unwrap_err().code())
     }
 }

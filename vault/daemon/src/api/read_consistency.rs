@@ -22,7 +22,7 @@ pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status>
             "coffer-read: this call always uses the latest state",
         ));
     }
-    let index = value.to_str().ok().and_then(|text| match text {
+    let freshness = value.to_str().ok().and_then(|text| match text {
         STALE => Some(Freshness::Own),
         // Check for digits first, because `parse` would also accept a sign.
         digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -30,7 +30,7 @@ pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status>
         }
         _ => None,
     });
-    index.ok_or_else(|| Status::invalid_argument("coffer-read: expected \"stale\" or a log index"))
+    freshness.ok_or_else(|| Status::invalid_argument("coffer-read: expected \"stale\" or a log index"))
 }
 
 /// Returns the freshness that the gate attached to the request.
@@ -75,11 +75,11 @@ mod tests {
             read(Call::SecretsList, "18446744073709551615"),
             Ok(Freshness::AtLeast(u64::MAX))
         );
-        for wrong in ["", "+1", "-1", "Stale", "1 ", "18446744073709551616"] {
+        for invalid in ["", "+1", "-1", "Stale", "1 ", "18446744073709551616"] {
             assert_eq!(
-                read(Call::SecretsList, wrong),
+                read(Call::SecretsList, invalid),
                 Err(tonic::Code::InvalidArgument),
-                "{wrong:?}"
+                "{invalid:?}"
             );
         }
         for call in [Call::SecretsRotate, Call::SwarmJoinTokens, Call::RaftVote] {

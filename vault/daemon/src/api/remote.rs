@@ -166,8 +166,8 @@ impl Remote {
     /// Applies any changes to the cluster's settings, this node's role and the TLS files.
     async fn refresh(&mut self, server: &RemoteServer) {
         let reload = || self.files.as_mut()?.reload_if_changed(clock::now().secs());
-        if let Some(found) = self.loaded.take().or_else(reload) {
-            server.apply_files(found);
+        if let Some(loaded) = self.loaded.take().or_else(reload) {
+            server.apply_files(loaded);
         }
         let mut status = self.port.refresh(&server.daemon).await;
         status.dns_problem = self.dns.refresh(&server.daemon, self.port.dns_addr).await;
@@ -180,19 +180,19 @@ impl Remote {
     /// Accepts connections. Changes are checked for on a timer and before each handshake, because
     /// watching the state would wake this thread for every write.
     async fn serve(mut self, server: Arc<RemoteServer>) {
-        let arriving = ConnectionSlots::new(HANDSHAKES);
-        let open = Arc::new(Semaphore::new(OPEN_MAX));
-        let mut looks = interval(RECHECK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let handshake_slots = ConnectionSlots::new(HANDSHAKES);
+        let permits = Arc::new(Semaphore::new(OPEN_MAX));
+        let mut ticker = interval(RECHECK_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             // Choose the protocol now, because `refresh` may replace the socket.
             let tls = (!self.port.is_consul_plain()).then(|| server.acceptor.clone());
             let (accepted, is_consul) = tokio::select! {
-                Some(one) = accept_on(self.port.socket(), &open) => (Some(one), false),
-                Some(one) = accept_on(self.port.consul_socket(), &server.consul.open) => {
-                    (Some(one), true)
+                Some(incoming) = accept_on(self.port.socket(), &permits) => (Some(incoming), false),
+                Some(incoming) = accept_on(self.port.consul_socket(), &server.consul.open) => {
+                    (Some(incoming), true)
                 }
-                _ = looks.tick() => (None, false),
+                _ = ticker.tick() => (None, false),
             };
             self.refresh(&server).await;
             match accepted {
@@ -201,7 +201,7 @@ impl Remote {
                     tokio::spawn(until_drained(serving.boxed(), socket_open));
                 }
                 Some((Ok((stream, from, permit)), socket_open)) => {
-                    let slot = arriving.take(from.ip());
+                    let slot = handshake_slots.take(from.ip());
                     let serving = Arc::clone(&server).serve_connection(stream, from, slot, permit);
                     tokio::spawn(until_drained(serving.boxed(), socket_open));
                 }
@@ -233,27 +233,27 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
 /// Accepts a connection if there is a socket, and subscribes to the socket's closing.
 async fn accept_on(
     socket: Option<&Socket>,
-    open: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
 ) -> Option<(io::Result<Accepted>, watch::Receiver<()>)> {
     let socket = socket?;
-    Some((accept(&socket.listener, open).await, socket.open.subscribe()))
+    Some((accept(&socket.listener, permits).await, socket.open.subscribe()))
 }
 
-async fn accept(listener: &TcpListener, open: &Arc<Semaphore>) -> io::Result<Accepted> {
-    let permit = Arc::clone(open).acquire_owned().await.map_err(io::Error::other)?;
+async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> io::Result<Accepted> {
+    let permit = Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?;
     let (stream, from) = listener.accept().await?;
     Ok((stream, from, permit))
 }
 
 impl RemoteServer {
     /// Applies newly loaded TLS files to both new and open connections.
-    fn apply_files(&self, found: LoadedFiles) {
+    fn apply_files(&self, loaded: LoadedFiles) {
         let clients = &self.daemon.meters().clients;
-        let is_closed = found.present.is_none();
-        self.present.send_replace(found.present);
-        let trouble = found.trouble.map(|trouble| chain(&trouble));
-        if clients.set_tls_problem(trouble.clone()) {
-            match trouble {
+        let is_closed = loaded.present.is_none();
+        self.present.send_replace(loaded.present);
+        let problem = loaded.trouble.map(|problem| chain(&problem));
+        if clients.set_tls_problem(problem.clone()) {
+            match problem {
                 Some(error) if is_closed => {
                     tracing::error!(error, "Docker's API is rejecting all --tls-ca clients");
                 }
@@ -265,21 +265,21 @@ impl RemoteServer {
         }
     }
 
-    /// Serves one connection until it closes or is no longer allowed, then releases `_open`.
+    /// Serves one connection until it closes or is no longer allowed, then releases `_permit`.
     async fn serve_connection(
         self: Arc<Self>,
         stream: TcpStream,
         from: SocketAddr,
         mut slot: ConnectionSlot,
-        _open: OwnedSemaphorePermit,
+        _permit: OwnedSemaphorePermit,
     ) {
         let Ok(Some(arrival)) = slot.run_while_held(self.handshake(stream, from)).await else {
             tracing::debug!(%from, "a handshake on the API port failed");
             return;
         };
         let serving = match arrival {
-            Arrival::WithKey(stream, visitor) => {
-                return Box::pin(self.serve_caller(*stream, visitor, from, slot)).await;
+            Arrival::WithKey(stream, caller) => {
+                return Box::pin(self.serve_caller(*stream, caller, from, slot)).await;
             }
             Arrival::Anonymous(stream) => {
                 self.public.serve(stream, Transport::Tls, from.ip()).boxed()
@@ -293,19 +293,19 @@ impl RemoteServer {
     }
 
     async fn serve_consul(self: Arc<Self>, accepted: Accepted, tls: Option<TlsAcceptor>) {
-        let (stream, from, _open) = accepted;
+        let (stream, from, _permit) = accepted;
         self.consul.serve(stream, tls, from.ip().to_canonical()).await;
     }
 
     async fn serve_caller(
         &self,
         stream: TlsStream<TcpStream>,
-        mut visitor: RemoteCaller,
+        mut caller: RemoteCaller,
         from: SocketAddr,
         mut slot: ConnectionSlot,
     ) {
-        let (proof, key) = visitor.proof(from);
-        let unknown = match &visitor {
+        let (proof, key) = caller.proof(from);
+        let rejection = match &caller {
             RemoteCaller::Stranger(key) => {
                 Some(RemoteCaller::why_unknown(&self.daemon, key, from.ip()))
             }
@@ -316,74 +316,74 @@ impl RemoteServer {
         };
         tokio::select! {
             // Watch the slot here, so that a client cannot avoid eviction by not reading.
-            _ = slot.run_while_held(relay(stream, proof, key, from, unknown, &self.servers)) => {}
-            () = visitor.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
+            _ = slot.run_while_held(relay(stream, proof, key, from, rejection, &self.servers)) => {}
+            () = caller.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
     }
 
     async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<Arrival> {
         set_options(&stream).ok()?;
         let deadline = Instant::now() + HANDSHAKE_DEADLINE;
-        let mut first = [0];
-        timeout_at(deadline, stream.peek(&mut first)).await.ok()?.ok()?;
-        if first != [TLS_HANDSHAKE_RECORD] {
+        let mut first_byte = [0];
+        timeout_at(deadline, stream.peek(&mut first_byte)).await.ok()?.ok()?;
+        if first_byte != [TLS_HANDSHAKE_RECORD] {
             return Some(Arrival::Plain(stream));
         }
         let mut stream =
             Box::new(timeout_at(deadline, self.acceptor.accept(stream)).await.ok()?.ok()?);
-        let Some(shown) = stream.get_ref().1.peer_certificates() else {
+        let Some(peer_chain) = stream.get_ref().1.peer_certificates() else {
             return Some(Arrival::Anonymous(stream));
         };
-        let visitor = RemoteCaller::of(shown, from, &self.daemon, self.present.subscribe()).await?;
+        let caller = RemoteCaller::of(peer_chain, from, &self.daemon, self.present.subscribe()).await?;
         // A Vault client may present an unrelated certificate, and rely on its token.
-        if matches!(visitor, RemoteCaller::Stranger(_))
+        if matches!(caller, RemoteCaller::Stranger(_))
             && stream.get_ref().1.alpn_protocol() != Some(b"h2")
             && compat::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
         {
             return Some(Arrival::Anonymous(stream));
         }
-        Some(Arrival::WithKey(stream, visitor))
+        Some(Arrival::WithKey(stream, caller))
     }
 }
 
 /// Builds the response to any request from a Docker client whose key has no session.
-fn unauthorized(why: &str) -> String {
-    let body = json!({ "message": why }).to_string();
+fn unauthorized(reason: &str) -> String {
+    let body = json!({ "message": reason }).to_string();
     let head = "HTTP/1.1 401 Unauthorized\r\nContent-Type: application/json\r\nConnection: close";
     format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 /// Relays a decrypted connection to the servers that handle local ones. For an unauthenticated
-/// peer, `unknown` holds the reason.
+/// peer, `rejection` holds the reason.
 async fn relay(
     stream: TlsStream<TcpStream>,
     proof: Proof,
     key: LimitKey,
     from: SocketAddr,
-    unknown: Option<String>,
+    rejection: Option<String>,
     servers: &Servers,
 ) {
     let (ours, theirs) = duplex(RELAY_BYTES);
     // Dropped with this future, which cancels requests in progress and discards those not yet
     // started.
-    let (_carried, cut) = oneshot::channel();
+    let (_closed_tx, closed) = oneshot::channel();
     let is_key = matches!(proof, Proof::Key(_));
     let routing = async move {
-        let remote = RemotePeer { proof, address: from.ip().to_canonical(), cut };
+        let remote = RemotePeer { proof, address: from.ip().to_canonical(), cut: closed };
         let mut connection = Connection::of_remote(theirs, key, remote);
-        match (connection.greeting().await, unknown) {
+        match (connection.greeting().await, rejection) {
             (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
             (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),
             (Some(false), None) => (servers.docker)(connection),
-            (Some(false), Some(why)) => {
-                connection.send_final_response(unauthorized(&why).as_bytes()).await;
+            (Some(false), Some(reason)) => {
+                connection.send_final_response(unauthorized(&reason).as_bytes()).await;
             }
             (Some(true), None) | (None, _) => {}
         }
     };
     let (mut from_client, mut to_client) = split(stream);
     let (mut from_us, mut to_us) = split(ours);
-    let carrying = async {
+    let copying = async {
         // When either direction ends, close both. Poll the response direction first, because a
         // server may respond and close without reading the whole request.
         tokio::select! {
@@ -395,7 +395,7 @@ async fn relay(
         }
         drop((from_us, to_us));
     };
-    tokio::join!(carrying, routing);
+    tokio::join!(copying, routing);
 }
 
 #[cfg(test)]
@@ -408,15 +408,15 @@ mod tests {
     #[tokio::test]
     async fn accept_waits_at_the_connection_limit() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let at = listener.local_addr().unwrap();
-        let open = Arc::new(Semaphore::new(1));
+        let addr = listener.local_addr().unwrap();
+        let permits = Arc::new(Semaphore::new(1));
         let _clients =
-            [TcpStream::connect(at).await.unwrap(), TcpStream::connect(at).await.unwrap()];
-        let (stream, _, permit) = accept(&listener, &open).await.unwrap();
+            [TcpStream::connect(addr).await.unwrap(), TcpStream::connect(addr).await.unwrap()];
+        let (stream, _, permit) = accept(&listener, &permits).await.unwrap();
         // The connection counts until its permit is released.
         drop(stream);
-        assert!(accept(&listener, &open).now_or_never().is_none());
+        assert!(accept(&listener, &permits).now_or_never().is_none());
         drop(permit);
-        drop(accept(&listener, &open).await.unwrap());
+        drop(accept(&listener, &permits).await.unwrap());
     }
 }

@@ -20,14 +20,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl Reader {
-    /// Calls `look` on the latest state, and streams its result immediately and whenever the result
+    /// Calls `read` on the latest state, and streams its result immediately and whenever the result
     /// changes. The stream ends on the first error, or when the caller may no longer see `kind`.
     pub(super) fn watch<T: Clone + PartialEq + Send + Sync + 'static>(
         self,
         kind: Kind,
-        look: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
+        read: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
     ) -> ResponseStream<T> {
-        self.watch_every(PAUSE_MIN, kind, look)
+        self.watch_every(PAUSE_MIN, kind, read)
     }
 
     /// Like `watch`, but waits at least `pause` between checks.
@@ -35,16 +35,16 @@ impl Reader {
         self,
         pause: Duration,
         kind: Kind,
-        look: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
+        read: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
     ) -> ResponseStream<T> {
-        let look = move |manager: &Manager, view: &View, rights: &Rights| {
+        let read = move |manager: &Manager, view: &View, rights: &Rights| {
             rights.require_some(Verb::See, kind).or_status()?;
-            look(manager, view, rights)
+            read(manager, view, rights)
         };
-        Box::pin(stream::unfold(Some((self, look, None)), move |open| async move {
-            let (reader, look, last) = open?;
-            Some(match reader.next_change(pause, &look, last).await {
-                Ok((next, index)) => (Ok(next.clone()), Some((reader, look, Some((next, index))))),
+        Box::pin(stream::unfold(Some((self, read, None)), move |state| async move {
+            let (reader, read, last) = state?;
+            Some(match reader.next_change(pause, &read, last).await {
+                Ok((next, index)) => (Ok(next.clone()), Some((reader, read, Some((next, index))))),
                 Err(error) => (Err(error), None),
             })
         }))
@@ -54,22 +54,22 @@ impl Reader {
     async fn next_change<T: PartialEq>(
         &self,
         pause: Duration,
-        look: &(impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Sync),
+        read: &(impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Sync),
         last: Option<(T, u64)>,
     ) -> Result<(T, u64), Status> {
-        let (last, mut seen) = last.unzip();
+        let (last, mut last_index) = last.unzip();
         let mut applied = self.manager.consensus().events().applied();
         loop {
-            if let Some(seen) = seen {
+            if let Some(last_index) = last_index {
                 sleep(pause).await;
-                timeout(PAUSE_MAX, applied.wait_for(|index| *index > seen)).await.ok();
+                timeout(PAUSE_MAX, applied.wait_for(|index| *index > last_index)).await.ok();
             }
             let view = self.manager.read().await?;
-            let next = look(&self.manager, &view, &self.rights_in(&view.state))?;
+            let next = read(&self.manager, &view, &self.rights_in(&view.state))?;
             if last.as_ref() != Some(&next) {
                 return Ok((next, view.applied_index()));
             }
-            seen = Some(view.applied_index());
+            last_index = Some(view.applied_index());
         }
     }
 }

@@ -46,8 +46,8 @@ impl ClusterHealth {
         // election.
         let has_read =
             manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
-        let answers = manager.reports().ask(manager).await;
-        let mut health = Self::with(manager, &answers, Some(has_read));
+        let reports = manager.reports().ask(manager).await;
+        let mut health = Self::with(manager, &reports, Some(has_read));
         health.facts.certificates = health.view.state.certificate_troubles(health.facts.now_secs);
         health.facts.rotations = health.view.state.rotation_troubles();
         health.facts.expiry = health.view.state.expiry_troubles(health.facts.time.now);
@@ -66,23 +66,23 @@ impl ClusterHealth {
 
     /// Combines local information with the managers' reports. `has_read` is the outcome of a
     /// linearizable read, if one was just attempted.
-    fn with(manager: &Manager, answers: &PeerReports, has_read: Option<bool>) -> Self {
+    fn with(manager: &Manager, reports: &PeerReports, has_read: Option<bool>) -> Self {
         let view = manager.consensus().view();
-        let mut standing = manager.consensus().raft_status();
-        let own = manager.node_id().to_string();
-        for member in standing.members.iter_mut().filter(|member| member.node_id == own) {
-            (member.matched, member.silent_millis) = (Some(standing.last_index), Some(0));
+        let mut raft_status = manager.consensus().raft_status();
+        let local_id = manager.node_id().to_string();
+        for member in raft_status.members.iter_mut().filter(|member| member.node_id == local_id) {
+            (member.matched, member.silent_millis) = (Some(raft_status.last_index), Some(0));
         }
-        let leader = leaders_report(&standing, answers);
-        let is_informed = standing.is_leader || leader.is_some();
-        let has_leader = has_leader(&standing, leader, has_read);
-        let mut standing = with_leaders_report(standing, answers);
-        standing.leader = standing.leader.filter(|_| has_leader);
-        let last_index = standing.last_index;
-        let managers = managers(manager, &view, &standing, answers);
+        let leader = leaders_report(&raft_status, reports);
+        let is_informed = raft_status.is_leader || leader.is_some();
+        let has_leader = has_leader(&raft_status, leader, has_read);
+        let mut raft_status = with_leaders_report(raft_status, reports);
+        raft_status.leader = raft_status.leader.filter(|_| has_leader);
+        let last_index = raft_status.last_index;
+        let managers = managers(manager, &view, &raft_status, reports);
         let state = &view.state;
         let cluster = state.cluster();
-        let missing = managers.iter().filter(|one| !has_leader && one.facts.has_missed_call);
+        let missing = managers.iter().filter(|peer| !has_leader && peer.facts.has_missed_call);
         let times = manager.times();
         let facts = Facts {
             now_secs: times.wall.secs(),
@@ -95,11 +95,11 @@ impl ClusterHealth {
             hostname: hostname(&view, manager.node_id()),
             has_leader,
             has_failed_read: has_read == Some(false),
-            missing: missing.map(|one| one.facts.hostname.clone()).collect(),
+            missing: missing.map(|peer| peer.facts.hostname.clone()).collect(),
             exclusion: manager.exclusion(),
             dispute: manager.dialer().dispute(),
             membership_view: if has_leader && is_informed {
-                membership_view(&standing, state)
+                membership_view(&raft_status, state)
             } else {
                 MembershipView::default()
             },
@@ -109,7 +109,7 @@ impl ClusterHealth {
                 // Certificate expiry times are unknown until the first state has been replicated
                 // here.
                 .filter(|_| cluster.is_some())
-                .map(|one| one.facts.clone())
+                .map(|peer| peer.facts.clone())
                 .collect(),
             root_expiry_secs: manager.root_expiry_secs(),
             disk_free: manager.space().free(),
@@ -118,21 +118,21 @@ impl ClusterHealth {
             memory_used: state.whole_memory_bytes(),
             memory_budget: manager.memory_budget(),
             is_rotating: state.oldest_epoch() != state.wanted_epoch(),
-            has_autolock: cluster.is_some_and(|one| one.unlock_key.is_some()),
-            is_unlock_key_pending: cluster.is_some_and(|one| one.pending_unlock_key.is_some()),
-            unlock: unlock_facts(manager, &managers, answers),
-            founded_secs: cluster.map_or(u64::MAX, |one| one.meta.created_at.secs()),
+            has_autolock: cluster.is_some_and(|cluster| cluster.unlock_key.is_some()),
+            is_unlock_key_pending: cluster.is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
+            unlock: unlock_facts(manager, &managers, reports),
+            founded_secs: cluster.map_or(u64::MAX, |cluster| cluster.meta.created_at.secs()),
             forged: manager.meters().forged.seen().1,
             is_root_known_to_former: state.pending_actions().root_rotation.is_some()
                 && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
             is_api_root_known_to_former: cluster
-                .and_then(|one| one.api_root.as_ref())
+                .and_then(|cluster| cluster.api_root.as_ref())
                 .is_some_and(|root| root.is_known_to_former_manager),
             api: manager.meters().clients.facts(),
-            audit_findings: cluster.map(|one| one.audit.findings.clone()).unwrap_or_default(),
+            audit_findings: cluster.map(|cluster| cluster.audit.findings.clone()).unwrap_or_default(),
             audit_sinks: manager.audit().sinks(),
             backups: cluster.map(|cluster| cluster.backups.clone()).unwrap_or_default(),
-            webhook: state.webhook().map(|one| one.status.clone()).unwrap_or_default(),
+            webhook: state.webhook().map(|webhook| webhook.status.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
             expiry: ExpiryTroubles::default(),
@@ -140,20 +140,20 @@ impl ClusterHealth {
             rotations: Vec::new(),
             delivery: DeliveryTroubles::default(),
             certificates: CertificateTroubles::default(),
-            peer_warnings: reported_warnings(answers),
+            peer_warnings: reported_warnings(reports),
         };
-        Self { view, standing, managers, facts }
+        Self { view, standing: raft_status, managers, facts }
     }
 }
 
 /// Returns whether there is a leader with a majority. A leader that has lost its majority still
 /// sends heartbeats, so after a failed read, a follower trusts only the leader's own `report`.
-fn has_leader(standing: &RaftStatus, report: Option<&Report>, has_read: Option<bool>) -> bool {
-    let Some(leader) = standing.leader_member() else {
-        return standing.leader.is_some() && has_read != Some(false);
+fn has_leader(raft_status: &RaftStatus, report: Option<&Report>, has_read: Option<bool>) -> bool {
+    let Some(leader) = raft_status.leader_member() else {
+        return raft_status.leader.is_some() && has_read != Some(false);
     };
     match has_read {
-        Some(false) if !standing.is_leader => {
+        Some(false) if !raft_status.is_leader => {
             report.is_some_and(|report| report.leader_id == leader.node_id)
         }
         // A leader reports itself as the leader only while a majority responds to it.
@@ -168,34 +168,34 @@ fn silent_engines(state: &State) -> Vec<String> {
         node.status == NodeStatus::Ready && node.machine.engine_silent_since.is_some()
     };
     let silent = || state.nodes().filter(is_silent);
-    let mut called: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut name_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for node in silent() {
-        *called.entry(&node.hostname).or_default() += 1;
+        *name_counts.entry(&node.hostname).or_default() += 1;
     }
-    let name = |node: &Arc<Node>| match called.get(node.hostname.as_str()) {
+    let name = |node: &Arc<Node>| match name_counts.get(node.hostname.as_str()) {
         Some(2..) => format!("{} ({})", node.id, node.hostname),
         _ => node.hostname.clone(),
     };
     silent().map(name).collect()
 }
 
-fn unlock_facts(manager: &Manager, all: &[ManagerHealth], answers: &PeerReports) -> UnlockFacts {
-    let has_command = |one: &ManagerHealth| match answers.get(&one.node_id)? {
+fn unlock_facts(manager: &Manager, managers: &[ManagerHealth], reports: &PeerReports) -> UnlockFacts {
+    let has_command = |peer: &ManagerHealth| match reports.get(&peer.node_id)? {
         PeerReport::Report(report) => Some(report.has_unlock_command),
         PeerReport::Refusal | PeerReport::Silence => None,
     };
-    let without = all.iter().filter(|one| has_command(one) == Some(false));
+    let without_command = managers.iter().filter(|peer| has_command(peer) == Some(false));
     let enrollment = &manager.locking().enrollment;
     UnlockFacts {
         has_command: enrollment.has_command(),
         trouble: enrollment.trouble(),
-        has_peer_with_command: all.iter().any(|one| has_command(one) == Some(true)),
-        peers_without_command: without.map(|one| one.facts.hostname.clone()).collect(),
+        has_peer_with_command: managers.iter().any(|peer| has_command(peer) == Some(true)),
+        peers_without_command: without_command.map(|peer| peer.facts.hostname.clone()).collect(),
     }
 }
 
-fn reported_warnings(answers: &PeerReports) -> Vec<Warning> {
-    let reports = answers.values().filter_map(|heard| match heard {
+fn reported_warnings(reports: &PeerReports) -> Vec<Warning> {
+    let reports = reports.values().filter_map(|report| match report {
         PeerReport::Report(report) => Some(&report.warnings),
         PeerReport::Refusal | PeerReport::Silence => None,
     });
@@ -209,25 +209,25 @@ fn hostname(view: &View, node: NodeId) -> String {
 fn managers(
     manager: &Manager,
     view: &View,
-    standing: &RaftStatus,
-    answers: &PeerReports,
+    raft_status: &RaftStatus,
+    reports: &PeerReports,
 ) -> Vec<ManagerHealth> {
-    let own = manager.node_id().to_string();
+    let local_id = manager.node_id().to_string();
     let record = |node_id: &str| NodeId::parse(node_id).ok().and_then(|id| view.state.node(id));
-    let seen = standing.members.iter().map(|member| {
+    let health = raft_status.members.iter().map(|member| {
         let record = record(&member.node_id);
-        let is_own = member.node_id == own;
+        let is_local = member.node_id == local_id;
         let consensus = manager.consensus();
         let clock = consensus.stamps().offset_of(member.raft_id);
-        let (has_conflict, digests) = match answers.get(&member.node_id) {
-            _ if is_own => (consensus.conflict_index().is_some(), consensus.digests().latest()),
+        let (has_conflict, digests) = match reports.get(&member.node_id) {
+            _ if is_local => (consensus.conflict_index().is_some(), consensus.digests().latest()),
             Some(PeerReport::Report(report)) => (report.has_conflict, report.digests.clone()),
             Some(PeerReport::Refusal | PeerReport::Silence) | None => (false, Vec::new()),
         };
         ManagerHealth {
             node_id: member.node_id.clone(),
             addr: member.addr.clone(),
-            is_leader: Some(member.raft_id) == standing.leader,
+            is_leader: Some(member.raft_id) == raft_status.leader,
             facts: ManagerFacts {
                 hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
                 // The cluster cannot rely on a new voter until the existing voters have committed
@@ -238,18 +238,18 @@ fn managers(
                 stuck_ms: member.stuck_millis,
                 has_conflict,
                 digests,
-                has_missed_call: answers.get(&member.node_id) == Some(&PeerReport::Silence),
+                has_missed_call: reports.get(&member.node_id) == Some(&PeerReport::Silence),
                 certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
                 certificate_lifetime_secs: view
                     .state
                     .cluster()
-                    .map_or(0, |one| certificate_lifetime_secs(one).min(own_lifetime_secs(record))),
-                clock: if is_own { Some(ClockOffset::default()) } else { clock },
+                    .map_or(0, |cluster| certificate_lifetime_secs(cluster).min(own_lifetime_secs(record))),
+                clock: if is_local { Some(ClockOffset::default()) } else { clock },
                 node: NodeId::parse(&member.node_id).ok(),
             },
         }
     });
-    seen.collect()
+    health.collect()
 }
 
 /// Returns the lifetime of a node's certificate, so that one issued before `--cert-expiry` was

@@ -47,56 +47,56 @@ pub(super) fn metrics(body: String) -> TextResponse {
     answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 
-fn answer(status: StatusCode, kind: &'static str, body: String) -> TextResponse {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+fn answer(status: StatusCode, content_type: &'static str, body: String) -> TextResponse {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }
 
 /// Serves until `stop` completes, then aborts all connections. Accept errors are not fatal.
 pub(super) async fn serve<F, A>(
     listener: TcpListener,
-    answer: Arc<F>,
+    handler: Arc<F>,
     stop: impl Future<Output = ()>,
 ) where
     F: Fn(String) -> A + Send + Sync + 'static,
     A: Future<Output = TextResponse> + Send,
 {
-    let mut serving = JoinSet::new();
+    let mut connections = JoinSet::new();
     tokio::select! {
-        () = accept(&listener, answer, &mut serving) => {}
+        () = accept(&listener, handler, &mut connections) => {}
         () = stop => {}
     }
-    serving.shutdown().await;
+    connections.shutdown().await;
 }
 
-async fn accept<F, A>(listener: &TcpListener, answer: Arc<F>, serving: &mut JoinSet<()>)
+async fn accept<F, A>(listener: &TcpListener, handler: Arc<F>, connections: &mut JoinSet<()>)
 where
     F: Fn(String) -> A + Send + Sync + 'static,
     A: Future<Output = TextResponse> + Send,
 {
-    let answers = Arc::new(Semaphore::new(RESPONSES_MAX));
-    let open = Arc::new(Semaphore::new(OPEN_MAX));
-    let mut asking: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+    let response_permits = Arc::new(Semaphore::new(RESPONSES_MAX));
+    let open_permits = Arc::new(Semaphore::new(OPEN_MAX));
+    let mut waiting: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
-        let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&open_permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let answer = Arc::clone(&answer);
-                let answers = Arc::clone(&answers);
-                while serving.try_join_next().is_some() {}
-                asking.retain(|one| !one.is_closed());
-                if asking.len() >= WAITING_MAX {
+                let handler = Arc::clone(&handler);
+                let response_permits = Arc::clone(&response_permits);
+                while connections.try_join_next().is_some() {}
+                waiting.retain(|sender| !sender.is_closed());
+                if waiting.len() >= WAITING_MAX {
                     // Dropping the sender tells the connection's task to close it.
-                    asking.pop_front();
+                    waiting.pop_front();
                 }
-                let (waits, given_up) = oneshot::channel();
-                asking.push_back(waits);
-                serving.spawn(async move {
+                let (evict, evicted) = oneshot::channel();
+                waiting.push_back(evict);
+                connections.spawn(async move {
                     // Drop clients that are too slow to send the request or read the response.
-                    let exchange = serve_connection(stream, answer.as_ref(), &answers, given_up);
+                    let exchange = serve_connection(stream, handler.as_ref(), &response_permits, evicted);
                     timeout(REQUEST_TIMEOUT, exchange).await.ok();
                     drop(permit);
                 });
@@ -111,38 +111,38 @@ where
 
 async fn serve_connection<F, A>(
     stream: TcpStream,
-    answer: &F,
-    answers: &Semaphore,
-    given_up: oneshot::Receiver<()>,
+    handler: &F,
+    response_permits: &Semaphore,
+    evicted: oneshot::Receiver<()>,
 ) where
     F: Fn(String) -> A,
     A: Future<Output = TextResponse>,
 {
     // Holds one of the `RESPONSES_MAX` permits until the whole response has been written.
-    let place = OnceLock::new();
+    let permit = OnceLock::new();
     let serve = async |request: Request<Incoming>| {
-        place.set(answers.acquire().await).ok();
+        permit.set(response_permits.acquire().await).ok();
         if matches!(*request.method(), Method::GET | Method::HEAD) {
-            return Ok::<_, Infallible>(answer(request.uri().path().to_owned()).await);
+            return Ok::<_, Infallible>(handler(request.uri().path().to_owned()).await);
         }
-        let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "");
-        refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        Ok(refused)
+        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "");
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        Ok(response)
     };
     let exchange = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service_fn(serve));
-    let given_up = async {
-        given_up.await.ok();
-        if place.get().is_some() {
+    let evicted = async {
+        evicted.await.ok();
+        if permit.get().is_some() {
             pending::<()>().await;
         }
     };
     tokio::select! {
         // A scraper that disconnects early is not worth logging.
         _ = exchange => {}
-        () = given_up => {}
+        () = evicted => {}
     }
 }
 
@@ -157,18 +157,18 @@ mod tests {
     async fn waiting_connections_are_limited() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let answer = Arc::new(|_: String| pending::<TextResponse>());
-        let serving = tokio::spawn(async move { serve(listener, answer, pending()).await });
+        let handler = Arc::new(|_: String| pending::<TextResponse>());
+        let server = tokio::spawn(async move { serve(listener, handler, pending()).await });
         let mut waiting = JoinSet::new();
         for _ in 0..OPEN_MAX + 100 {
             waiting.spawn(send_request(TcpStream::connect(addr).await.unwrap()));
         }
         for closed in 0..OPEN_MAX + 100 - RESPONSES_MAX - WAITING_MAX {
             // This must happen well before the server's own timeout.
-            let one = timeout(REQUEST_TIMEOUT / 2, waiting.join_next()).await;
-            assert!(one.is_ok(), "{closed} were closed");
+            let finished = timeout(REQUEST_TIMEOUT / 2, waiting.join_next()).await;
+            assert!(finished.is_ok(), "{closed} were closed");
         }
-        serving.abort();
+        server.abort();
     }
 
     /// Sends a request and waits for the connection to close.

@@ -18,8 +18,8 @@ pub(super) const fn of(name: &'static str, help: &'static str) -> Family {
     Family { name, help }
 }
 
-fn bool_value(is_so: bool) -> f64 {
-    f64::from(u8::from(is_so))
+fn bool_value(flag: bool) -> f64 {
+    f64::from(u8::from(flag))
 }
 
 pub(super) fn count(count: usize) -> f64 {
@@ -82,21 +82,21 @@ fn process(text: &mut MetricsWriter) {
     let memory = of("process_resident_memory_bytes", "Resident memory size of the daemon.");
     text.gauges(memory, &sample(resident_bytes()));
     let files = of("process_open_fds", "Number of file descriptors that the daemon has open.");
-    let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count()).ok();
-    text.gauges(files, &sample(open.map(count)));
+    let open_fds = std::fs::read_dir("/proc/self/fd").map(|entries| entries.count()).ok();
+    text.gauges(files, &sample(open_fds.map(count)));
 }
 
 /// Returns one unlabeled sample, or none if the value is unknown.
 fn sample(value: Option<f64>) -> Vec<(Labels<'static>, f64)> {
-    let none: Labels<'static> = &[];
-    value.map(|value| (none, value)).into_iter().collect()
+    let no_labels: Labels<'static> = &[];
+    value.map(|value| (no_labels, value)).into_iter().collect()
 }
 
 fn resident_bytes() -> Option<f64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
-    let page = u64::try_from(rustix::param::page_size()).ok()?;
-    Some(number(pages.saturating_mul(page)))
+    let page_size = u64::try_from(rustix::param::page_size()).ok()?;
+    Some(number(pages.saturating_mul(page_size)))
 }
 
 fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
@@ -124,26 +124,26 @@ fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
     );
     text.counter(family, meters.forged.seen().0);
     let calls = meters.calls.values();
-    let named: BTreeMap<String, u64> = calls
+    let by_code: BTreeMap<String, u64> = calls
         .into_iter()
         .map(|(code, count)| (format!("{:?}", tonic::Code::from(code)), count))
         .collect();
     let labels: Vec<_> =
-        named.iter().map(|(code, count)| ([("code", code.as_str())], *count)).collect();
+        by_code.iter().map(|(code, count)| ([("code", code.as_str())], *count)).collect();
     let samples: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, count)| (&labels[..], number(*count))).collect();
     text.counters(of("coffer_calls_total", "Calls on the socket, by gRPC status code."), &samples);
 }
 
 fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let ClusterHealth { standing, facts, view, .. } = health;
+    let ClusterHealth { standing: raft_status, facts, view, .. } = health;
     let applied = view.applied_index();
     for (name, help, value) in [
-        ("coffer_raft_term", "The current Raft term.", number(standing.term)),
+        ("coffer_raft_term", "The current Raft term.", number(raft_status.term)),
         (
             "coffer_raft_leader",
             "Whether this manager is the leader.",
-            bool_value(standing.is_leader),
+            bool_value(raft_status.is_leader),
         ),
         (
             "coffer_raft_leader_known",
@@ -158,7 +158,7 @@ fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
         (
             "coffer_raft_last_index",
             "Index of the last entry in this manager's log.",
-            number(standing.last_index),
+            number(raft_status.last_index),
         ),
         (
             "coffer_raft_applied_index",
@@ -168,7 +168,7 @@ fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
         (
             "coffer_raft_snapshot_index",
             "Index of the last entry in the newest snapshot.",
-            number(standing.snapshot_index),
+            number(raft_status.snapshot_index),
         ),
         ("coffer_feature_level", "The cluster's feature level.", f64::from(view.state.level().0)),
     ] {
@@ -183,26 +183,26 @@ fn of_members(
     family: Family,
     value: impl Fn(&ManagerHealth) -> Option<f64>,
 ) {
-    let known = managers.iter().filter_map(|one| Some((one, value(one)?)));
+    let values = managers.iter().filter_map(|manager| Some((manager, value(manager)?)));
     let labels: Vec<_> =
-        known.map(|(one, value)| ([("node_id", one.node_id.as_str())], value)).collect();
+        values.map(|(manager, value)| ([("node_id", manager.node_id.as_str())], value)).collect();
     let samples: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, value)| (&labels[..], *value)).collect();
     text.gauges(family, &samples);
 }
 
 fn controllers(text: &mut MetricsWriter, manager: &Manager) {
-    let all = manager.controllers().all();
-    let labels: Vec<_> = all.iter().map(|(name, one)| ([("controller", *name)], one)).collect();
+    let statuses = manager.controllers().all();
+    let labels: Vec<_> = statuses.iter().map(|(name, status)| ([("controller", *name)], status)).collect();
     let failures: Vec<(Labels<'_>, f64)> =
-        labels.iter().map(|(labels, one)| (&labels[..], f64::from(one.failures))).collect();
-    let family = "Consecutive failed runs of the controller.";
-    text.gauges(of("coffer_controller_failures", family), &failures);
-    let succeeded = labels.iter().filter_map(|(labels, one)| Some((labels, one.succeeded_at?)));
+        labels.iter().map(|(labels, status)| (&labels[..], f64::from(status.failures))).collect();
+    let help = "Consecutive failed runs of the controller.";
+    text.gauges(of("coffer_controller_failures", help), &failures);
+    let succeeded = labels.iter().filter_map(|(labels, status)| Some((labels, status.succeeded_at?)));
     let succeeded: Vec<(Labels<'_>, f64)> =
-        succeeded.map(|(labels, at)| (&labels[..], number(at.secs()))).collect();
-    let family = "Time of the controller's last successful run.";
-    text.gauges(of("coffer_controller_success_timestamp_seconds", family), &succeeded);
+        succeeded.map(|(labels, time)| (&labels[..], number(time.secs()))).collect();
+    let help = "Time of the controller's last successful run.";
+    text.gauges(of("coffer_controller_success_timestamp_seconds", help), &succeeded);
 }
 
 fn webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
@@ -210,7 +210,7 @@ fn webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
     let family = of("coffer_webhook_failing", "Whether deliveries to the webhook keep failing.");
     text.gauge(family, bool_value(status.failure.is_some()));
     let family = of("coffer_webhook_queued_events", "Events awaiting delivery.");
-    text.gauge(family, count(health.view.state.webhook().map_or(0, |one| one.queue.len())));
+    text.gauge(family, count(health.view.state.webhook().map_or(0, |webhook| webhook.queue.len())));
     let family = of("coffer_webhook_delivered_total", "Notifications that the webhook accepted.");
     text.counter(family, status.delivered);
     let family = of("coffer_webhook_dropped_total", "Notifications that were dropped.");
@@ -218,46 +218,46 @@ fn webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
 }
 
 fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
-    let last = managers.iter().filter_map(|one| one.facts.matched).max().unwrap_or_default();
+    let last_index = managers.iter().filter_map(|manager| manager.facts.matched).max().unwrap_or_default();
     let mut family = |name, help, value: &dyn Fn(&ManagerHealth) -> Option<f64>| {
         of_members(text, managers, of(name, help), value);
     };
-    family("coffer_raft_member_voter", "Whether the manager is a voter.", &|one| {
-        Some(bool_value(one.facts.is_voter))
+    family("coffer_raft_member_voter", "Whether the manager is a voter.", &|manager| {
+        Some(bool_value(manager.facts.is_voter))
     });
     family(
         "coffer_raft_member_matched_index",
         "Index of the last entry on the manager's disk.",
-        &|one| one.facts.matched.map(number),
+        &|manager| manager.facts.matched.map(number),
     );
     family(
         "coffer_raft_member_lag_entries",
         "Number of entries by which the manager lags.",
-        &|one| one.facts.matched.map(|at| number(last.saturating_sub(at))),
+        &|manager| manager.facts.matched.map(|index| number(last_index.saturating_sub(index))),
     );
     family(
         "coffer_raft_member_silent_seconds",
         "Time since the manager last responded to the leader.",
-        &|one| one.facts.silent_ms.map(|ms| number(ms) / 1e3),
+        &|manager| manager.facts.silent_ms.map(|ms| number(ms) / 1e3),
     );
     family(
         "coffer_certificate_expiry_timestamp_seconds",
         "Expiry time of the manager's certificate.",
-        &|one| {
-            (one.facts.certificate_expiry_secs > 0)
-                .then(|| number(one.facts.certificate_expiry_secs))
+        &|manager| {
+            (manager.facts.certificate_expiry_secs > 0)
+                .then(|| number(manager.facts.certificate_expiry_secs))
         },
     );
-    let late = "Time after which renewal of the manager's certificate is overdue.";
-    family("coffer_certificate_renewal_overdue_timestamp_seconds", late, &|one| {
-        let late_secs = one.facts.certificate_late_secs();
-        (one.facts.certificate_expiry_secs > 0).then(|| number(late_secs))
+    let help = "Time after which renewal of the manager's certificate is overdue.";
+    family("coffer_certificate_renewal_overdue_timestamp_seconds", help, &|manager| {
+        let overdue_secs = manager.facts.certificate_late_secs();
+        (manager.facts.certificate_expiry_secs > 0).then(|| number(overdue_secs))
     });
     family(
         "coffer_clock_difference_seconds",
         "How far the manager's clock is ahead of the local clock.",
-        &|one| {
-            let ahead = one.facts.clock?.ahead_ns;
+        &|manager| {
+            let ahead = manager.facts.clock?.ahead_ns;
             let size = number(ahead.unsigned_abs()) / 1e9;
             Some(if ahead < 0 { -size } else { size })
         },
@@ -265,7 +265,7 @@ fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     family(
         "coffer_clock_uncertainty_seconds",
         "Margin of error of the clock difference.",
-        &|one| Some(number(one.facts.clock?.within_ns) / 1e9),
+        &|manager| Some(number(manager.facts.clock?.within_ns) / 1e9),
     );
 }
 
@@ -280,8 +280,8 @@ fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
         number(facts.disk_reserve),
     );
     let disk = manager.consensus().disk();
-    let hangs = matches!(disk.state(), DiskState::Hangs { .. });
-    text.gauge(of("coffer_disk_stalled", "Whether the disk is unresponsive."), bool_value(hangs));
+    let is_stalled = matches!(disk.state(), DiskState::Hangs { .. });
+    text.gauge(of("coffer_disk_stalled", "Whether the disk is unresponsive."), bool_value(is_stalled));
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
@@ -291,7 +291,7 @@ fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
 
 fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     let facts = &health.facts;
-    let recent = facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs));
+    let recent = facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.now_secs));
     text.gauge(
         of(
             "coffer_audit_findings",
@@ -301,11 +301,11 @@ fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     );
     let sinks: Vec<_> =
         facts.audit_sinks.iter().map(|sink| ([("sink", sink.name)], sink)).collect();
-    let behind: Vec<_> =
+    let lag: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.behind))).collect();
     text.gauges(
         of("coffer_audit_sink_lag_records", "Audit records not yet delivered to a sink."),
-        &behind,
+        &lag,
     );
     let missed: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.missed))).collect();
@@ -353,19 +353,19 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     }
     autolock(text, health);
     let backups = &facts.backups;
-    let every = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
-    let made = backups.completed.map_or(0, |made| made.at.secs());
+    let interval_secs = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
+    let backup = backups.completed.map_or(0, |backup| backup.at.secs());
     let failed = backups.failed.as_ref().map_or(0, |failed| failed.consecutive);
     for (name, help, value) in [
         (
             "coffer_backup_interval_seconds",
             "Interval between scheduled backups; 0 if disabled.",
-            number(every),
+            number(interval_secs),
         ),
         (
             "coffer_backup_last_verified_timestamp_seconds",
             "Time of the last verified scheduled backup; 0 if there is none.",
-            number(made),
+            number(backup),
         ),
         (
             "coffer_backup_consecutive_failures",
@@ -375,28 +375,28 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     ] {
         text.gauge(of(name, help), value);
     }
-    let of_status = |status| count(state.nodes().filter(|node| node.status == status).count());
+    let count_nodes = |status| count(state.nodes().filter(|node| node.status == status).count());
     text.gauges(
         of("coffer_nodes", "Number of nodes in the cluster, by state."),
         &[
-            (&[("state", "ready")], of_status(NodeStatus::Ready)),
-            (&[("state", "down")], of_status(NodeStatus::Down)),
-            (&[("state", "unknown")], of_status(NodeStatus::Unknown)),
+            (&[("state", "ready")], count_nodes(NodeStatus::Ready)),
+            (&[("state", "down")], count_nodes(NodeStatus::Down)),
+            (&[("state", "unknown")], count_nodes(NodeStatus::Unknown)),
         ],
     );
 }
 
 fn expiry(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let troubles = &health.facts.expiry;
+    let problems = &health.facts.expiry;
     let family = of("coffer_secrets_expiring", "Secrets that expire soon.");
-    text.gauge(family, count(troubles.expiring.len()));
+    text.gauge(family, count(problems.expiring.len()));
     let family = of("coffer_secrets_expired", "Secrets past their expiry date or maximum age.");
-    text.gauge(family, count(troubles.expired.len()));
+    text.gauge(family, count(problems.expired.len()));
 }
 
 fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
     let workload = health.view.state.workload();
-    let troubles = &health.facts.certificates;
+    let problems = &health.facts.certificates;
     let family = of("coffer_workload_certificates", "Workload certificates that have not expired.");
     text.gauge(family, count(workload.records.unexpired_count()));
     let family = of(
@@ -405,13 +405,13 @@ fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
     );
     text.gauge(
         family,
-        count(troubles.failing.len() + troubles.unloaded.len() + troubles.overdue.len()),
+        count(problems.failing.len() + problems.unloaded.len() + problems.overdue.len()),
     );
 }
 
 fn warning_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     let warnings = warnings(&health.facts);
-    let urgent = warnings.iter().filter(|one| one.is_urgent).count();
+    let urgent = warnings.iter().filter(|warning| warning.is_urgent).count();
     text.gauges(
         of("coffer_warnings", "Warnings that coffer status shows."),
         &[

@@ -85,11 +85,11 @@ impl MetricsWriter {
 
     fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64) {
         self.0.push_str(name);
-        for (place, (label, value)) in labels.iter().enumerate() {
-            let before = if place == 0 { '{' } else { ',' };
+        for (index, (label, value)) in labels.iter().enumerate() {
+            let separator = if index == 0 { '{' } else { ',' };
             // Escape the value, so that it cannot break out of its quotes.
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            write!(self.0, "{before}{label}=\"{value}\"").expect("writing to a String cannot fail");
+            write!(self.0, "{separator}{label}=\"{value}\"").expect("writing to a String cannot fail");
         }
         let close = if labels.is_empty() { "" } else { "}" };
         writeln!(self.0, "{close} {value}").expect("writing to a String cannot fail");

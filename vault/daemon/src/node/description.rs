@@ -16,10 +16,10 @@ impl Daemon {
         WorkerDescription { hostname: hostname(), engine_version, level: Level::known(), machine }
     }
 
-    /// Returns this node's description as a worker that joined with the address `joined_as`.
-    pub(super) fn worker_description(&self, joined_as: &str) -> WorkerDescription {
+    /// Returns this node's description as a worker that joined with the address `join_addr`.
+    pub(super) fn worker_description(&self, join_addr: &str) -> WorkerDescription {
         let mut description = self.description();
-        let advertised = self.config.advertise.or_else(|| joined_as.parse().ok());
+        let advertised = self.config.advertise.or_else(|| join_addr.parse().ok());
         description.machine.address = advertised.map(|addr| addr.ip());
         description
     }

@@ -68,7 +68,7 @@ impl Daemon {
         let manager = self.manager_to_recover()?;
         let replies = require_lost(&manager).await?;
         let view = manager.consensus().view();
-        let standing = manager.consensus().raft_status();
+        let raft_status = manager.consensus().raft_status();
         if view.state.node(manager.node_id()).is_none() {
             return Err(ForceError::NotInACluster);
         }
@@ -87,8 +87,8 @@ impl Daemon {
                 has_unknown_key,
             }
         });
-        let term = standing.term;
-        let last_index = standing.last_index;
+        let term = raft_status.term;
+        let last_index = raft_status.last_index;
         Ok(ForcePreview { term, last_index, at: view.state.clock(), others: others.collect() })
     }
 
@@ -96,28 +96,28 @@ impl Daemon {
     pub async fn force_new_cluster(
         &self,
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
-        let _alone = self.role_change.lock().await;
+        let _guard = self.role_change.lock().await;
         self.preview_force().await?;
-        let unlock = self.manager_to_recover()?.locking().disk_key.unlock_key().map(|one| one.key);
+        let unlock_key = self.manager_to_recover()?.locking().disk_key.unlock_key().map(|locked| locked.key);
         self.wind_down().await;
         let limits = || self.config.limits.clone();
         let forced = recovery::force_new_cluster::force_new_cluster(
             &self.config.state_dir,
-            unlock.as_ref(),
+            unlock_key.as_ref(),
             limits(),
         )
         .await;
-        let (manager, found) = match forced {
-            Ok((manager, found)) => (manager, Ok(found)),
+        let (manager, outcome) = match forced {
+            Ok((manager, recovered)) => (manager, Ok(recovered)),
             Err(error) => {
-                let again =
-                    Manager::open_with(&self.config.state_dir, unlock.as_ref(), limits()).await?;
-                (again.ok_or(ForceError::NotInACluster)?, Err(error.into()))
+                let reopened =
+                    Manager::open_with(&self.config.state_dir, unlock_key.as_ref(), limits()).await?;
+                (reopened.ok_or(ForceError::NotInACluster)?, Err(error.into()))
             }
         };
         let port = self.bind_node_port().await.map_err(ForceError::Port)?;
         self.start_manager(manager.into(), port).await;
-        found
+        outcome
     }
 
     /// Returns the manager whose state would be recovered.
@@ -146,12 +146,12 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
             }
             Some(Exclusion::OldKey(_)) | None => {}
         }
-        let led = replies.iter().find(|reply| reply.has_leader);
-        let Some(led) = led.filter(|_| !has_leader_lost_majority(manager, &replies)) else {
+        let reply_with_leader = replies.iter().find(|reply| reply.has_leader);
+        let Some(reply_with_leader) = reply_with_leader.filter(|_| !has_leader_lost_majority(manager, &replies)) else {
             return Ok(replies);
         };
         if Instant::now() >= deadline {
-            let addr = led.addr.clone();
+            let addr = reply_with_leader.addr.clone();
             return Err(ForceError::HasLeader { host: host_at(manager, &addr), addr });
         }
         sleep(PROBE_EVERY).await;
@@ -161,11 +161,11 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
 /// Returns whether the leader has lost its majority. Such a leader still sends heartbeats, so its
 /// own report overrides those of its followers.
 fn has_leader_lost_majority(manager: &Manager, replies: &[ProbeReply]) -> bool {
-    let standing = manager.consensus().raft_status();
-    if standing.is_leader {
-        return standing.leader.is_none();
+    let raft_status = manager.consensus().raft_status();
+    if raft_status.is_leader {
+        return raft_status.leader.is_none();
     }
-    let is_leader = |reply: &ProbeReply| reply.peer.is_some() && reply.peer == standing.leader;
+    let is_leader = |reply: &ProbeReply| reply.peer.is_some() && reply.peer == raft_status.leader;
     replies.iter().any(|reply| is_leader(reply) && !reply.has_leader)
 }
 

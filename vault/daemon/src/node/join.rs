@@ -145,24 +145,24 @@ impl From<PemError> for JoinError {
 /// reaches it, and becomes a voter once it has caught up.
 pub async fn join(
     state_dir: &Path,
-    joining: JoinOptions,
+    options: JoinOptions,
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
-    let made = join_in_draft(state_dir, joining, limits).await;
-    if made.is_err() {
+    let joined = join_in_draft(state_dir, options, limits).await;
+    if joined.is_err() {
         coffer_manager::remove_draft(state_dir)?;
     }
-    made
+    joined
 }
 
 async fn join_in_draft(
     state_dir: &Path,
-    joining: JoinOptions,
+    options: JoinOptions,
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
     let home = home::at(state_dir).root()?;
-    let joined = join_in(home.folder(DRAFT)?, joining, limits).await?;
+    let joined = join_in(home.folder(DRAFT)?, options, limits).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
     Ok(joined)
@@ -170,29 +170,29 @@ async fn join_in_draft(
 
 /// Joins a cluster, writing this node's files to an empty directory.
 async fn join_in(
-    folder: Arc<dyn Folder>,
-    joining: JoinOptions,
+    dir: Arc<dyn Folder>,
+    options: JoinOptions,
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
-    let addr = joining.remote.as_str();
-    let token = JoinToken::parse(joining.token.trim()).map_err(JoinError::Token)?;
-    let own = KeyAndCsr::generate(&entropy::source())?;
-    let ((contact, roots), (claim, chain)) = obtain_certificate(&joining, token.root, &own).await?;
-    let credentials = Credentials { chain, key: Zeroizing::new(own.key.expose().to_vec()), roots };
+    let addr = options.remote.as_str();
+    let token = JoinToken::parse(options.token.trim()).map_err(JoinError::Token)?;
+    let csr = KeyAndCsr::generate(&entropy::source())?;
+    let ((contact, roots), (claim, chain)) = obtain_certificate(&options, token.root, &csr).await?;
+    let credentials = Credentials { chain, key: Zeroizing::new(csr.key.expose().to_vec()), roots };
     let node = NodeId::parse(&claim.node)?;
     let cluster = ClusterId::parse(&claim.cluster)?;
     let channel = contact.dial(addr, &credentials, cluster).await?;
     if claim.role == Role::Manager {
-        let files = enroll_manager(folder, node, credentials, channel, &joining.place).await?;
+        let files = enroll_manager(dir, node, credentials, channel, &options.place).await?;
         return Ok(JoinedNode::Manager(Box::new(start_manager(files, limits).await?)));
     }
     let managers = list_managers(channel).await?;
     let membership = Membership { cluster, node, raft_id: NO_RAFT_ID, recovery_epoch: 0 };
-    let known =
-        WorkerAddresses { own: joining.place.addr.clone(), managers: worker::peers(&managers) };
+    let addresses =
+        WorkerAddresses { own: options.place.addr.clone(), managers: worker::peers(&managers) };
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let remembered = TrustedManagers { electors: managers.clone(), managers };
-    let files = WorkerFiles { folder, disk_key, membership, credentials, known, remembered };
+    let trusted = TrustedManagers { electors: managers.clone(), managers };
+    let files = WorkerFiles { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted };
     Ok(JoinedNode::Worker(Box::new(worker::create_worker(files).await?)))
 }
 
@@ -201,7 +201,7 @@ async fn join_in(
 pub(crate) async fn promoted(
     state_dir: &Path,
     worker: &Worker,
-    place: &ManagerDescription,
+    description: &ManagerDescription,
     limits: Limits,
 ) -> Result<Manager, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
@@ -209,19 +209,19 @@ pub(crate) async fn promoted(
     rollovers::copy(worker.folder(), home.folder(DRAFT)?.as_ref())?;
     let node = worker.node_id();
     let addrs = worker.known().managers;
-    let mut tried = Err(JoinError::InvalidResponse("no manager is known"));
+    let mut enrolled = Err(JoinError::InvalidResponse("no manager is known"));
     for Peer { addr, .. } in addrs {
-        let folder = home.folder(DRAFT)?;
+        let dir = home.folder(DRAFT)?;
         let credentials = worker.credentials()?;
-        tried = match dial(worker.client()?, &addr).await {
-            Ok(channel) => enroll_manager(folder, node, credentials, channel, place).await,
+        enrolled = match dial(worker.client()?, &addr).await {
+            Ok(channel) => enroll_manager(dir, node, credentials, channel, description).await,
             Err(error) => Err(error),
         };
-        if tried.is_ok() {
+        if enrolled.is_ok() {
             break;
         }
     }
-    let manager = start_manager(tried?, limits).await?;
+    let manager = start_manager(enrolled?, limits).await?;
     commit_draft(state_dir)?;
     Ok(manager)
 }
@@ -245,15 +245,15 @@ pub(crate) fn demoted(
     credentials: Credentials,
 ) -> Result<WorkerFiles, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
-    let folder = home::at(state_dir).root()?.folder(DRAFT)?;
-    rollovers::copy(manager.locking().folder.as_ref(), folder.as_ref())?;
+    let dir = home::at(state_dir).root()?.folder(DRAFT)?;
+    rollovers::copy(manager.locking().folder.as_ref(), dir.as_ref())?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
     let managers = other_managers(manager);
-    let known =
+    let addresses =
         WorkerAddresses { own: manager.announced_address(), managers: worker::peers(&managers) };
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let remembered = TrustedManagers { electors: managers.clone(), managers };
-    let files = WorkerFiles { folder, disk_key, membership, credentials, known, remembered };
+    let trusted = TrustedManagers { electors: managers.clone(), managers };
+    let files = WorkerFiles { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted };
     files.write()?;
     Ok(files)
 }
@@ -261,7 +261,7 @@ pub(crate) fn demoted(
 /// Returns the other managers with their node keys, and the addresses at which they are dialed.
 fn other_managers(manager: &Manager) -> Vec<ListedManager> {
     let state = manager.consensus().view().state;
-    let own = manager.node_id();
+    let local_id = manager.node_id();
     // Until this manager's own record has been replicated here, its state is older than the list of
     // managers that it received when it joined.
     let mut managers = if state.index() >= manager.membership().raft_id {
@@ -269,7 +269,7 @@ fn other_managers(manager: &Manager) -> Vec<ListedManager> {
     } else {
         manager.locking().read_managers(&manager.membership().context())
     };
-    managers.retain(|other| other.id != own);
+    managers.retain(|other| other.id != local_id);
     for other in &mut managers {
         if let Some(addr) = manager.dialer().address_of(other.id.as_str()) {
             other.addr = addr;
@@ -288,18 +288,18 @@ pub(crate) fn commit_draft(state_dir: &Path) -> io::Result<()> {
 
 /// Requests admission to Raft and the data keys, and writes the manager's files.
 async fn enroll_manager(
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Folder>,
     node: NodeId,
     credentials: Credentials,
     channel: Channel,
-    place: &ManagerDescription,
+    description: &ManagerDescription,
 ) -> Result<Files, JoinError> {
-    let peer = PeerKeys::generate()?;
-    let admitted = client::peers::admit(channel.clone(), place, peer.current.pin()).await?;
+    let peer_keys = PeerKeys::generate()?;
+    let admitted = client::peers::admit(channel.clone(), description, peer_keys.current.pin()).await?;
     let managers = list_managers(channel).await?;
     let keyring =
         Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::InvalidResponse("no data keys"))?;
-    let peer = PeerKeys { joined: admitted.membership, ..peer };
+    let peer_keys = PeerKeys { joined: admitted.membership, ..peer_keys };
     let membership = Membership {
         cluster: admitted.cluster,
         node,
@@ -310,11 +310,11 @@ async fn enroll_manager(
         Some(locked) => DiskKey::locked(entropy::fill, &locked.key, locked.version)?,
         None => DiskKey::filled(entropy::fill)?,
     };
-    let known = TrustedManagers { managers, electors: Vec::new() };
+    let trusted = TrustedManagers { managers, electors: Vec::new() };
     let context = membership.context();
-    let known = managers::to_file(&known, disk_key.expose(), &context, entropy::random());
-    replace(folder.as_ref(), managers::NAME, &known)?;
-    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
+    let encoded = managers::to_file(&trusted, disk_key.expose(), &context, entropy::random());
+    replace(dir.as_ref(), managers::NAME, &encoded)?;
+    let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer: peer_keys };
     files.write()?;
     Ok(files)
 }
@@ -328,27 +328,27 @@ async fn list_managers(channel: Channel) -> Result<Vec<ListedManager>, JoinError
 /// disconnect a node that has no certificate yet. A retry with the same key gets the same
 /// certificate.
 async fn obtain_certificate(
-    joining: &JoinOptions,
+    options: &JoinOptions,
     digest: RootDigest,
-    own: &KeyAndCsr,
+    csr: &KeyAndCsr,
 ) -> Result<((Contact, String), (Claim, String)), JoinError> {
     let attempt = async || {
-        let (contact, roots) = first_contact(&joining.remote, digest).await?;
-        let issued = certificate(contact.channel.clone(), joining, &roots, own).await?;
+        let (contact, roots) = first_contact(&options.remote, digest).await?;
+        let issued = certificate(contact.channel.clone(), options, &roots, csr).await?;
         Ok(((contact, roots), issued))
     };
-    let mut tries = Attempts(1);
+    let mut attempts = Attempts(1);
     let start = Instant::now();
     loop {
         match attempt().await {
-            Err(error @ JoinError::Broken(_)) => tries.again(error).await?,
+            Err(error @ JoinError::Broken(_)) => attempts.again(error).await?,
             // A busy manager serves new nodes last.
             Err(error @ JoinError::Dial { is_timeout: true, .. })
                 if start.elapsed() < RETRY_TIMEOUTS_FOR =>
             {
-                tries.again(error).await?;
+                attempts.again(error).await?;
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -381,18 +381,18 @@ impl Contact {
     async fn dial(
         &self,
         addr: &str,
-        own: &Credentials,
+        credentials: &Credentials,
         cluster: ClusterId,
     ) -> Result<Channel, JoinError> {
-        let tls = Tls::new(own)?;
-        let mut tries = Attempts(1);
+        let tls = Tls::new(credentials)?;
+        let mut attempts = Attempts(1);
         loop {
             // The manager may rotate its key at any time, even between this query and the
             // connection.
             let key = self.key_now(addr, &tls, cluster).await;
             match dial(tls.client_of(vec![key])?, addr).await {
-                Err(error @ JoinError::Dial { .. }) => tries.again(error).await?,
-                ended => return ended,
+                Err(error @ JoinError::Dial { .. }) => attempts.again(error).await?,
+                result => return result,
             }
         }
     }
@@ -400,58 +400,58 @@ impl Contact {
     /// Returns the manager's current key: the one that it first presented, or a successor signed by
     /// that key.
     async fn key_now(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
-        let asker = ManagerPoller { tls, cluster };
-        let newer = asker.ask(addr.to_owned()).await.ok().filter(|answer| {
+        let poller = ManagerPoller { tls, cluster };
+        let newer = poller.ask(addr.to_owned()).await.ok().filter(|response| {
             let node = (cluster.as_str(), self.node.as_str());
-            let shown = answer.shown.claim.key;
-            rollover::follow(&[self.key], &answer.rollovers, node, shown)
+            let presented_key = response.shown.claim.key;
+            rollover::follow(&[self.key], &response.rollovers, node, presented_key)
         });
-        newer.map_or(self.key, |answer| answer.shown.claim.key)
+        newer.map_or(self.key, |response| response.shown.claim.key)
     }
 }
 
 /// Fetches the root bundle and checks it against the token's digest. Then verifies that the sender
 /// has a manager certificate from that root.
 async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, String), JoinError> {
-    let dialled = dial_with_chain(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
-    let (channel, by) = dialled.map_err(|error| dial_error(addr, &error))?;
-    let shown = client::ca::root(channel.clone()).await?;
+    let dialed = dial_with_chain(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
+    let (channel, server) = dialed.map_err(|error| dial_error(addr, &error))?;
+    let root_info = client::ca::root(channel.clone()).await?;
     // Docker's managers speak the same protocol, but only Coffer's report their clock.
-    let theirs = shown.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
-    if RootDigest::of(&shown.roots) != digest {
+    let remote_secs = root_info.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
+    if RootDigest::of(&root_info.roots) != digest {
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
     }
-    let own = clock::now().secs();
-    let secs = own.abs_diff(theirs);
-    let is_ahead = own > theirs;
+    let local_secs = clock::now().secs();
+    let secs = local_secs.abs_diff(remote_secs);
+    let is_ahead = local_secs > remote_secs;
     if secs > JOIN_CLOCKS_APART_SECS_MAX {
         return Err(JoinError::Clock { secs, is_ahead });
     }
-    let chain: Vec<&[u8]> = by.chain.iter().map(AsRef::as_ref).collect();
-    let claim = verify_chain(&chain, &shown.roots, own)?;
+    let chain: Vec<&[u8]> = server.chain.iter().map(AsRef::as_ref).collect();
+    let claim = verify_chain(&chain, &root_info.roots, local_secs)?;
     if claim.role != Role::Manager {
         return Err(JoinError::InvalidResponse(
             "the node at that address is a worker, not a manager",
         ));
     }
-    Ok((Contact { channel, node: claim.node, key: claim.key }, shown.roots))
+    Ok((Contact { channel, node: claim.node, key: claim.key }, root_info.roots))
 }
 
 /// Requests a certificate for this node's key. Returns the certificate and the identity that it
 /// contains.
 async fn certificate(
     channel: Channel,
-    joining: &JoinOptions,
+    options: &JoinOptions,
     roots: &str,
-    own: &KeyAndCsr,
+    csr: &KeyAndCsr,
 ) -> Result<(Claim, String), JoinError> {
     let issued =
-        client::ca::issue(channel, own.request.clone(), &joining.token, joining.availability)
+        client::ca::issue(channel, csr.request.clone(), &options.token, options.availability)
             .await?;
     let der = pem_to_der(&issued.certificate)?;
     let chain: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
     let claim = verify_chain(&chain, roots, clock::now().secs())?;
-    if claim.node != issued.node_id || claim.key != own.public.digest() {
+    if claim.node != issued.node_id || claim.key != csr.public.digest() {
         return Err(JoinError::InvalidResponse("the certificate belongs to another node"));
     }
     Ok((claim, issued.certificate))

@@ -60,7 +60,7 @@ impl Daemon {
     /// Leaves the cluster. Only the daemon's owner may do this on a manager. Returns `false` if the
     /// other managers were unreachable and therefore still list this one.
     pub async fn leave(&self, is_forced: bool, is_owner: bool) -> Result<bool, LeaveError> {
-        let _alone = self.role_change.lock().await;
+        let _guard = self.role_change.lock().await;
         // Check after taking the lock, because the node may have been promoted in the meantime.
         if !is_owner && matches!(self.manager(), Ok(_) | Err(CallError::Locked)) {
             return Err(LeaveError::RootOnly);
@@ -90,16 +90,16 @@ impl Daemon {
     }
 
     fn forget_cluster(&self) -> Result<(), LeaveError> {
-        let home = &self.config.state_dir;
+        let state_dir = &self.config.state_dir;
         // A single rename removes the cluster atomically. A crash leaves only a draft directory.
-        let root = home::at(home).root()?;
+        let root = home::at(state_dir).root()?;
         root.rename(CLUSTER, DRAFT)?;
         root.flush()?;
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
             volumes.disable();
         }
-        coffer_manager::remove_draft(home)?;
+        coffer_manager::remove_draft(state_dir)?;
         self.locked.set(false);
         // The next init or join specifies its own listen address.
         self.forget_listen_addr().ok();
@@ -115,20 +115,20 @@ impl Daemon {
 }
 
 async fn refusal(manager: &Manager) -> LeaveError {
-    let own = manager.node_id();
+    let local_id = manager.node_id();
     let mut others = manager.voters();
     let managers = others.len();
-    others.retain(|id| *id != own);
+    others.retain(|id| *id != local_id);
     if others.is_empty() && managers > 0 {
         return LeaveError::LastManager;
     }
     let is_enough = |count| has_majority(count, others.len());
-    let answering = manager.answering(&others, is_enough).await.len();
-    let consequence = if is_enough(answering) {
+    let reachable = manager.answering(&others, is_enough).await.len();
+    let consequence = if is_enough(reachable) {
         String::new()
     } else {
         format!(
-            "Removing this node leaves {answering} managers out of {managers}. Without a Raft quorum your swarm will be inaccessible. "
+            "Removing this node leaves {reachable} managers out of {managers}. Without a Raft quorum your swarm will be inaccessible. "
         )
     };
     LeaveError::Manager { consequence }
@@ -157,8 +157,8 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     if is_requested && timeout(ROLE_CHANGE_TIMEOUT, excluded(manager)).await.is_ok() {
         return Ok(true);
     }
-    let obstacle = manager.role_obstacle(manager.node_id()).await;
-    Err(LeaveError::StillNeeded(obstacle.unwrap_or(Obstacle::Committing)))
+    let blocker = manager.role_obstacle(manager.node_id()).await;
+    Err(LeaveError::StillNeeded(blocker.unwrap_or(Obstacle::Committing)))
 }
 
 /// Waits until this manager is the only voter. The others may be leaving at the same time.
@@ -193,16 +193,16 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
     }
     // Mark this node as down. If the demotion completes first and this fails, the node is marked
     // down later, when it misses its heartbeats.
-    let down = manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)])));
-    timeout(PEER_REPORT_TIMEOUT, down).await.ok();
+    let mark_down = manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)])));
+    timeout(PEER_REPORT_TIMEOUT, mark_down).await.ok();
     Ok(())
 }
 
 /// Waits until a peer reports that this manager is no longer in the cluster. It has to ask its
 /// peers, because a manager does not receive the membership change that removes it.
 async fn excluded(manager: &Manager) {
-    let is_out = |reply: &ProbeReply| reply.reports_removal || reply.has_later_epoch;
-    while !manager.credible(manager.probe_peers().await).iter().any(is_out) {
+    let is_excluded = |reply: &ProbeReply| reply.reports_removal || reply.has_later_epoch;
+    while !manager.credible(manager.probe_peers().await).iter().any(is_excluded) {
         sleep(CHECK_EVERY).await;
     }
 }

@@ -52,9 +52,9 @@ pub(super) struct LockedNode {
 
 impl LockedNode {
     pub(super) fn new(is_locked: bool) -> Self {
-        let tried = AsyncMutex::default();
+        let failed_attempts = AsyncMutex::default();
         let calls = Mutex::new(VecDeque::new());
-        Self { is_locked: AtomicBool::new(is_locked), tried, calls, cancel_command: Notify::new() }
+        Self { is_locked: AtomicBool::new(is_locked), tried: failed_attempts, calls, cancel_command: Notify::new() }
     }
 
     pub(super) fn is_locked(&self) -> bool {
@@ -70,9 +70,9 @@ impl LockedNode {
 
     /// Returns how much longer this user must wait after a wrong key.
     async fn pause_left(&self, user: Option<u32>) -> Duration {
-        let tried = self.tried.lock().await;
-        let wrong = user.and_then(|user| tried.get(&user));
-        wrong.map_or(Duration::ZERO, |at| UNLOCK_PAUSE.saturating_sub(at.elapsed()))
+        let failed_attempts = self.tried.lock().await;
+        let failed_at = user.and_then(|user| failed_attempts.get(&user));
+        failed_at.map_or(Duration::ZERO, |failed_at| UNLOCK_PAUSE.saturating_sub(failed_at.elapsed()))
     }
 
     fn take_calls(&self) -> VecDeque<RecordedCall> {
@@ -83,12 +83,12 @@ impl LockedNode {
 impl Daemon {
     /// Records a call in the audit log. A locked manager buffers the most recent calls, and a node
     /// outside a cluster has no audit log.
-    pub(crate) fn record_call(&self, called: RecordedCall) {
+    pub(crate) fn record_call(&self, call: RecordedCall) {
         // Check while holding the mutex, because `unlock` clears the flag before it drains the
         // buffer.
         let mut calls = self.locked.calls.lock();
         if self.locked.is_locked() {
-            calls.push_back(called);
+            calls.push_back(call);
             if calls.len() > LOCKED_CALLS_KEPT {
                 calls.pop_front();
             }
@@ -96,7 +96,7 @@ impl Daemon {
         }
         drop(calls);
         if let Ok(manager) = self.manager() {
-            manager.audit().called(called);
+            manager.audit().called(call);
         }
     }
 
@@ -117,23 +117,23 @@ impl Daemon {
         // Sleep before locking, so that other users are not delayed. Parallel attempts by one user
         // are rejected below.
         sleep(self.locked.pause_left(user).await).await;
-        let mut tried = self.locked.tried.lock().await;
-        let _alone = self.role_change.lock().await;
+        let mut failed_attempts = self.locked.tried.lock().await;
+        let _guard = self.role_change.lock().await;
         match self.manager() {
             Ok(_) => return Err(UnlockError::NotLocked),
             Err(CallError::Locked) => {}
             Err(_) => return Err(UnlockError::NotInACluster),
         }
-        tried.retain(|_, at| at.elapsed() < UNLOCK_PAUSE);
-        if user.is_some_and(|user| tried.contains_key(&user)) {
+        failed_attempts.retain(|_, failed_at| failed_at.elapsed() < UNLOCK_PAUSE);
+        if user.is_some_and(|user| failed_attempts.contains_key(&user)) {
             return Err(UnlockError::TooSoon);
         }
-        let mut was_wrong = || {
+        let mut record_failure = || {
             if let Some(user) = user {
-                tried.insert(user, Instant::now());
+                failed_attempts.insert(user, Instant::now());
             }
         };
-        let key = UnlockKey::parse(&text).inspect_err(|_| was_wrong())?;
+        let key = UnlockKey::parse(&text).inspect_err(|_| record_failure())?;
         drop(text);
         let port = self.bind_node_port().await.map_err(UnlockError::Port)?;
         let limits = self.config.limits.clone();
@@ -142,18 +142,18 @@ impl Daemon {
         let manager = match opened {
             Ok(manager) => manager.ok_or(UnlockError::NotInACluster)?,
             Err(ManagerError::DiskKey(DiskKeyError::WrongKey)) => {
-                was_wrong();
+                record_failure();
                 tracing::warn!("a wrong unlock key was tried");
                 return Err(UnlockError::WrongKey);
             }
-            Err(other) => return Err(other.into()),
+            Err(error) => return Err(error.into()),
         };
         self.start_found_manager(manager, port).await;
         self.locked.set(false);
         tracing::info!("unlocked");
         if let Ok(manager) = self.manager() {
-            for called in self.locked.take_calls() {
-                manager.audit().called(called);
+            for call in self.locked.take_calls() {
+                manager.audit().called(call);
             }
         }
         Ok(())

@@ -37,17 +37,17 @@ impl Daemon {
             let id = node.id;
             let name = node.name().to_owned();
             let raft_id = node.raft_id;
-            let awaited = |role, index| RoleChange { id, name, index, raft_id, role };
-            let may_try = change.expected.is_none() && context.request.is_none() && tries_left > 0;
+            let role_change = |role, index| RoleChange { id, name, index, raft_id, role };
+            let may_retry = change.expected.is_none() && context.request.is_none() && tries_left > 0;
             manager.judge(&context, &update).await?;
             match (change.role, node.seat.demotion) {
                 (Some(Role::Worker), None) => {
-                    let guarded = manager.require_quorum_without(id).await;
-                    guarded.map_err(coffer_manager::CallError::from)?;
+                    let quorum_check = manager.require_quorum_without(id).await;
+                    quorum_check.map_err(coffer_manager::CallError::from)?;
                 }
-                (Some(Role::Manager), Some(Demotion::Started)) if may_try => {
+                (Some(Role::Manager), Some(Demotion::Started)) if may_retry => {
                     drop(manager);
-                    self.await_role(awaited(Role::Worker, view.state.index())).await?;
+                    self.await_role(role_change(Role::Worker, view.state.index())).await?;
                     continue;
                 }
                 _ => {}
@@ -55,12 +55,12 @@ impl Daemon {
             let changed = match manager.act_for(context.clone(), update).await {
                 Err(coffer_manager::CallError::Refused(
                     Refusal::OutOfSequence | Refusal::DemotionInProgress { .. },
-                )) if may_try => continue,
+                )) if may_retry => continue,
                 changed => changed?,
             };
             drop((manager, view));
             if let Some(role) = change.role {
-                self.await_role(awaited(role, changed.index)).await?;
+                self.await_role(role_change(role, changed.index)).await?;
             }
             return Ok(changed);
         }
@@ -75,9 +75,9 @@ impl Daemon {
     ) -> Result<Vec<String>, CallError> {
         let (manager, view) = self.view().await?;
         let voters = manager.voters();
-        let answering = manager.answering(&voters, |count| count == voters.len()).await;
+        let reachable = manager.answering(&voters, |count| count == voters.len()).await;
         let mut names = Vec::new();
-        for id in voters.iter().filter(|id| !answering.contains(id)) {
+        for id in voters.iter().filter(|id| !reachable.contains(id)) {
             let change = NodeChange { role: Some(Role::Worker), ..NodeChange::default() };
             self.update_node(context.clone(), id.as_str(), change).await?;
             names.extend(view.state.node(*id).map(|node| node.name().to_owned()));
@@ -93,8 +93,8 @@ impl Daemon {
         is_forced: bool,
     ) -> Result<Changed, CallError> {
         let (manager, view) = self.view().await?;
-        let found = view.state.find_node(reference);
-        let id = found.map_err(coffer_manager::CallError::from)?.id;
+        let node = view.state.find_node(reference);
+        let id = node.map_err(coffer_manager::CallError::from)?.id;
         Ok(manager.act_for(context, Action::Node(NodeAction::Remove(id, is_forced))).await?)
     }
 }

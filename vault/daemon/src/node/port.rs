@@ -70,9 +70,9 @@ impl Daemon {
     }
 
     /// Fails if the requested listen address differs from the current one.
-    pub fn require_listener(&self, asked: &str) -> Result<(), InitError> {
+    pub fn require_listener(&self, requested: &str) -> Result<(), InitError> {
         let listen = self.listen_addr().map_err(InitError::Port)?;
-        Ok(address::require_listener(asked, listen)?)
+        Ok(address::require_listener(requested, listen)?)
     }
 
     /// Binds the node port when entering a cluster, and returns it with the advertise address. The
@@ -81,38 +81,38 @@ impl Daemon {
         &self,
         addresses: Addresses<'_>,
     ) -> Result<(NodePort, String), InitError> {
-        let mut chosen = address::listen_override(addresses.listen, self.config.listen)?;
-        let mut port = NodePort::bind(chosen.unwrap_or(self.config.listen)).await;
+        let mut listen = address::listen_override(addresses.listen, self.config.listen)?;
+        let mut port = NodePort::bind(listen.unwrap_or(self.config.listen)).await;
         let is_taken = port.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-        if is_taken && chosen.is_none() && self.may_use_second_port(addresses.advertise) {
+        if is_taken && listen.is_none() && self.may_use_second_port(addresses.advertise) {
             tracing::info!(
                 "port {SWARM_PORT} is already in use, so this node uses {SECOND_LISTEN}"
             );
-            (chosen, port) = (Some(SECOND_LISTEN), NodePort::bind(SECOND_LISTEN).await);
+            (listen, port) = (Some(SECOND_LISTEN), NodePort::bind(SECOND_LISTEN).await);
         }
         let (port, addr) = self.advertised(port, addresses.advertise)?;
-        let kept = match chosen {
+        let saved = match listen {
             Some(_) => self.keep_listen_addr(&port).await,
             None => self.forget_listen_addr(),
         };
-        kept.map_err(InitError::Port)?;
+        saved.map_err(InitError::Port)?;
         Ok((port, addr))
     }
 
     /// Returns whether the configured listen and advertise addresses allow this node to use the
     /// fallback port.
     fn may_use_second_port(&self, advertise: &str) -> bool {
-        let asked = advertise.parse::<SocketAddr>().ok().or(self.config.advertise);
+        let requested = advertise.parse::<SocketAddr>().ok().or(self.config.advertise);
         self.config.listen == DEFAULT_LISTEN
-            && asked.is_none_or(|addr| addr.port() == SECOND_LISTEN.port())
+            && requested.is_none_or(|addr| addr.port() == SECOND_LISTEN.port())
     }
 
     /// Returns the listen address for a joining node. A cluster that runs alongside a Docker Swarm
     /// uses the fallback port on all nodes, even on Docker workers, where the default port is free.
-    pub(crate) fn listen_beside(&self, remote: &str, asked: String, advertise: &str) -> String {
-        let is_beside = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
-        let follows = asked.is_empty() && is_beside && self.may_use_second_port(advertise);
-        if follows { SECOND_LISTEN.to_string() } else { asked }
+    pub(crate) fn listen_beside(&self, remote: &str, requested: String, advertise: &str) -> String {
+        let is_fallback_port = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
+        let use_fallback = requested.is_empty() && is_fallback_port && self.may_use_second_port(advertise);
+        if use_fallback { SECOND_LISTEN.to_string() } else { requested }
     }
 
     /// Binds the node port, and returns it with the advertise address.
@@ -170,7 +170,7 @@ impl Daemon {
 }
 
 fn port_in_use_message(addr: SocketAddr, holder: Option<(u32, String)>) -> String {
-    let by = match holder {
+    let held_by = match holder {
         Some((pid, name)) => format!(" by {name} (process {pid})"),
         None if addr.port() == SWARM_PORT => {
             ", perhaps by Docker Swarm, which uses the same port".to_owned()
@@ -178,7 +178,7 @@ fn port_in_use_message(addr: SocketAddr, holder: Option<(u32, String)>) -> Strin
         None => String::new(),
     };
     format!(
-        "{addr} is already in use{by}: start cofferd with another port, such as --listen-addr 0.0.0.0:2378"
+        "{addr} is already in use{held_by}: start cofferd with another port, such as --listen-addr 0.0.0.0:2378"
     )
 }
 

@@ -24,7 +24,7 @@ impl Daemon {
         contents: Contents,
         advertise: &str,
     ) -> Result<RestoredCluster, InitError> {
-        let _alone = self.role_change.lock().await;
+        let _guard = self.role_change.lock().await;
         if self.manager().is_ok() {
             return Err(InitError::Exists);
         }
@@ -34,14 +34,14 @@ impl Daemon {
         }
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
-        let founding = ClusterInitOptions {
+        let options = ClusterInitOptions {
             hostname: coffer_os::hostname(),
             addr,
             ..ClusterInitOptions::default()
         };
         let limits = self.config.limits.clone();
         let restoring =
-            recovery::restore::restore(&self.config.state_dir, contents, founding, limits);
+            recovery::restore::restore(&self.config.state_dir, contents, options, limits);
         let restored = Box::pin(restoring).await?;
         let manager = Arc::new(restored.0);
         let locked = restored.1;

@@ -62,8 +62,8 @@ impl Daemon {
         while !self.has_role(&change)? {
             let is_late = Instant::now() >= deadline;
             if is_late {
-                let left = self.time_left_to_copy(change.id).await;
-                deadline = last_deadline.min(Instant::now() + left);
+                let remaining = self.time_left_to_copy(change.id).await;
+                deadline = last_deadline.min(Instant::now() + remaining);
             }
             if is_late && Instant::now() >= deadline && !self.has_role(&change)? {
                 return Err(self.unfinished(change).await.into());
@@ -110,14 +110,14 @@ impl Daemon {
 
     async fn unfinished(&self, change: RoleChange) -> RoleError {
         let RoleChange { id, name, role, .. } = change;
-        let obstacle = match self.manager() {
+        let blocker = match self.manager() {
             Ok(manager) => manager.role_obstacle(id).await,
             Err(_) => None,
         };
-        let obstacle = obstacle.unwrap_or(Obstacle::Committing);
+        let blocker = blocker.unwrap_or(Obstacle::Committing);
         match role {
-            Role::Manager => RoleError::Promotion { id, name, obstacle },
-            Role::Worker => RoleError::Demotion { name, obstacle },
+            Role::Manager => RoleError::Promotion { id, name, obstacle: blocker },
+            Role::Worker => RoleError::Demotion { name, obstacle: blocker },
         }
     }
 

@@ -19,13 +19,13 @@ pub(super) enum Tasks {
 impl Daemon {
     /// Returns the agent's configuration, which is the same in both roles.
     fn setup(&self) -> AgentSetup {
-        let mut hide = vec![];
+        let mut hidden_paths = vec![];
         if self.config.is_rootless {
             // Hide the cgroup mounts and the daemon's directories. In rootless mode, tasks run as
             // the daemon's user, so they could otherwise raise their own limits and read the
             // daemon's files.
-            hide.extend(self.config.confiner.mounts());
-            hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
+            hidden_paths.extend(self.config.confiner.mounts());
+            hidden_paths.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
         }
         AgentSetup {
             delivery: Arc::clone(&self.delivery),
@@ -34,7 +34,7 @@ impl Daemon {
             starts_tasks: self.config.starts_tasks,
             private_images: self.config.state_dir.join("private-images"),
             is_rootless: self.config.is_rootless,
-            hide,
+            hide: hidden_paths,
             confiner: self.config.confiner.clone(),
             engine: self.config.engine.clone().map(Engine::at),
             network_pool: self.config.network_pool,
@@ -50,11 +50,11 @@ impl Daemon {
     }
 
     /// Starts the agent, or switches the running agent to this node's new role.
-    pub(super) fn seat_agent(&self, seat: RoleHandle) {
+    pub(super) fn seat_agent(&self, role: RoleHandle) {
         match &mut *self.agent.lock() {
-            Some(agent) => agent.set_role(Some(seat)),
-            none @ None => {
-                *none = Some(AgentHandle::start(&self.tasks, seat, self.setup(), self.held()));
+            Some(agent) => agent.set_role(Some(role)),
+            slot @ None => {
+                *slot = Some(AgentHandle::start(&self.tasks, role, self.setup(), self.held()));
             }
         }
     }
@@ -62,8 +62,8 @@ impl Daemon {
     /// Makes the agent drop its reference to the current manager or worker. Also stops the agent if
     /// `tasks` is `Tasks::Stop`.
     pub(super) async fn release_agent(&self, tasks: Tasks) {
-        let stopping = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
-        if let Some(agent) = stopping {
+        let agent = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
+        if let Some(agent) = agent {
             agent.stop().await;
         } else if let Some(agent) = &*self.agent.lock() {
             agent.set_role(None);

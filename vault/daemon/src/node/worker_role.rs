@@ -35,12 +35,12 @@ impl Daemon {
     /// Starts the worker role.
     pub(super) async fn start_worker(&self, worker: Worker) -> Arc<Worker> {
         let worker = Arc::new(worker.with_hints(self.config.managers.clone()));
-        let (words, heard) = watch::channel(WorkerControl::Continue);
+        let (control, control_rx) = watch::channel(WorkerControl::Continue);
         *self.worker.write() = Some(Arc::clone(&worker));
-        let working = run_worker(Weak::clone(&self.own), Arc::clone(&worker), heard);
-        let task = tokio::spawn(working);
+        let run = run_worker(Weak::clone(&self.own), Arc::clone(&worker), control_rx);
+        let task = tokio::spawn(run);
         self.seat_agent(RoleHandle::Worker(Arc::clone(&worker)));
-        *self.working.lock().await = Some(WorkerTask { words, task });
+        *self.working.lock().await = Some(WorkerTask { words: control, task });
         worker
     }
 
@@ -52,12 +52,12 @@ impl Daemon {
     }
 
     /// Stops the worker role. The managers are notified if the node is leaving.
-    pub(super) async fn stop_worker(&self, word: WorkerControl) {
-        let Some(working) = self.working.lock().await.take() else { return };
+    pub(super) async fn stop_worker(&self, command: WorkerControl) {
+        let Some(worker_task) = self.working.lock().await.take() else { return };
         self.release_agent(Tasks::Stop).await;
-        working.words.send_replace(word);
+        worker_task.words.send_replace(command);
         // If the task panicked, the panic has already been reported.
-        working.task.await.ok();
+        worker_task.task.await.ok();
         *self.worker.write() = None;
     }
 
@@ -65,15 +65,15 @@ impl Daemon {
     async fn become_manager(&self, worker: &Worker) -> Result<(), InitError> {
         // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
         // this task.
-        let Ok(_alone) = self.role_change.try_lock() else { return Err(InitError::Exists) };
+        let Ok(_guard) = self.role_change.try_lock() else { return Err(InitError::Exists) };
         // `--advertise-addr` takes precedence over the address that the node joined with, which may
         // be out of date.
-        let joined_at =
+        let join_addr =
             if self.config.advertise.is_some() { String::new() } else { worker.known().own };
-        let (port, addr) = self.node_port(&joined_at).await?;
+        let (port, addr) = self.node_port(&join_addr).await?;
         let limits = self.config.limits.clone();
-        let place = self.manager_description(addr);
-        let manager = join::promoted(&self.config.state_dir, worker, &place, limits).await?;
+        let description = self.manager_description(addr);
+        let manager = join::promoted(&self.config.state_dir, worker, &description, limits).await?;
         tracing::info!(node = %manager.node_id(), "this worker is now a manager");
         *self.worker.write() = None;
         // The worker's session ran in this same task, and has already ended.
@@ -84,9 +84,9 @@ impl Daemon {
 
     /// Erases this manager's copy of the store, and continues as a worker.
     async fn become_worker(&self, demoted: &Weak<Manager>) -> Result<(), InitError> {
-        let _alone = self.role_change.lock().await;
+        let _guard = self.role_change.lock().await;
         // In the meantime, this node may have left or joined another cluster.
-        let manager = self.manager().ok().filter(|now| Arc::downgrade(now).ptr_eq(demoted));
+        let manager = self.manager().ok().filter(|current| Arc::downgrade(current).ptr_eq(demoted));
         let Some(manager) = manager else { return Ok(()) };
         // The worker replaces this certificate as soon as it has a session.
         let credentials = manager.locking().read_identity().map_err(JoinError::from)?;
@@ -95,8 +95,8 @@ impl Daemon {
         // The manager's files are closed only when the last reference is dropped.
         drop(manager);
         self.stop_managing(Tasks::Keep).await;
-        let settled = join::commit_draft(&self.config.state_dir).map_err(JoinError::from);
-        match settled.and_then(|()| Ok(Worker::of(files)?)) {
+        let committed = join::commit_draft(&self.config.state_dir).map_err(JoinError::from);
+        match committed.and_then(|()| Ok(Worker::of(files)?)) {
             Ok(worker) => drop(self.start_worker(worker).await),
             // This process now has neither role. After a restart, it finds one of them on disk.
             Err(error) => coffer_os::fail_stop::between_roles(&error),
@@ -147,18 +147,18 @@ async fn watch_for_demotion(daemon: Weak<Daemon>, manager: Arc<Manager>) {
 async fn run_worker(
     daemon: Weak<Daemon>,
     worker: Arc<Worker>,
-    mut words: watch::Receiver<WorkerControl>,
+    mut control: watch::Receiver<WorkerControl>,
 ) {
-    let said = daemon.upgrade().map(|daemon| WorkerInfo {
+    let info = daemon.upgrade().map(|daemon| WorkerInfo {
         opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
         logs: daemon.logs.clone(),
         described: daemon.worker_description(&worker.known().own),
         engine_silent_since: daemon.engine_silent_since.clone(),
     });
-    let Some(mut said) = said else { return };
+    let Some(mut info) = info else { return };
     loop {
         let ended = tokio::select! {
-            ended = keep_session(&worker, &mut said, &mut words) => ended,
+            ended = keep_session(&worker, &mut info, &mut control) => ended,
             () = keep_certificate(&worker) => return,
             () = keep_managers(&worker) => return,
         };

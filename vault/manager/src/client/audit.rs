@@ -44,35 +44,35 @@ pub struct Files {
 impl Files {
     pub async fn page(
         &self,
-        asked: v1::AuditPageRequest,
+        request: v1::AuditPageRequest,
         is_root: bool,
     ) -> Result<v1::AuditPage, Status> {
-        let turn = if is_root { None } else { READING.acquire().await.ok() };
+        let permit = if is_root { None } else { READING.acquire().await.ok() };
         let files = self.clone();
-        let read = spawn_blocking(move || {
-            let _turn = turn;
-            files.read(asked)
+        let page = spawn_blocking(move || {
+            let _permit = permit;
+            files.read(request)
         });
-        let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
-        read.map_err(|error| Status::data_loss(format!("cannot read the audit log: {error}")))
+        let page = page.await.map_err(|error| Status::internal(error.to_string()))?;
+        page.map_err(|error| Status::data_loss(format!("cannot read the audit log: {error}")))
     }
 
-    fn read(&self, asked: v1::AuditPageRequest) -> io::Result<v1::AuditPage> {
-        let limit = usize::try_from(asked.limit.clamp(1, PAGE_RECORDS_MAX)).unwrap_or(1);
-        let span = Span { from: asked.from, is_backwards: asked.backwards, limit };
-        let filter = parse_filter(asked.filter.unwrap_or_default());
+    fn read(&self, request: v1::AuditPageRequest) -> io::Result<v1::AuditPage> {
+        let limit = usize::try_from(request.limit.clamp(1, PAGE_RECORDS_MAX)).unwrap_or(1);
+        let span = Span { from: request.from, is_backwards: request.backwards, limit };
+        let filter = parse_filter(request.filter.unwrap_or_default());
         let filter = filter.ok_or_else(|| io::Error::other("invalid filter"))?;
-        if asked.log == OPENS {
+        if request.log == OPENS {
             return Ok(page_to(secret_access::page(&self.opens, &filter, span)?, open_to));
         }
-        if let Some(log) = Log::parse_rescued(&asked.log) {
+        if let Some(log) = Log::parse_rescued(&request.log) {
             let page =
                 self.audit.rescued(log).map(|chain| chain.page(&filter, span)).transpose()?;
             return Ok(page_to(page.unwrap_or_else(|| Page::empty(span)), record_to));
         }
-        let chain = Log::parse(&asked.log).and_then(|log| self.audit.chain(log));
+        let chain = Log::parse(&request.log).and_then(|log| self.audit.chain(log));
         let chain = chain.ok_or_else(|| io::Error::other("no such log on this node"))?;
-        if asked.sync {
+        if request.sync {
             self.audit.sync()?;
         }
         Ok(page_to(chain.page(&filter, span)?, record_to))
@@ -92,9 +92,9 @@ fn parse_filter(filter: v1::AuditFilter) -> Option<Filter> {
     })
 }
 
-fn page_to<T>(page: Page<T>, message: fn(T) -> v1::AuditRecord) -> v1::AuditPage {
+fn page_to<T>(page: Page<T>, encode: fn(T) -> v1::AuditRecord) -> v1::AuditPage {
     let Page { records, next, first, first_at, last } = page;
-    let records = records.into_iter().map(message).collect();
+    let records = records.into_iter().map(encode).collect();
     v1::AuditPage { records, next, first, first_at: first_at.nanos(), last, error: String::new() }
 }
 
@@ -110,15 +110,15 @@ fn record_to(record: Record) -> v1::AuditRecord {
     let client = record.actor.client.as_deref();
     let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
     let objects = record.touched.iter().zip(versions).map(|(id, version)| {
-        let removed = record.removed.iter().find(|one| one.id == *id);
+        let removed = record.removed.iter().find(|object| object.id == *id);
         let (kind, name) =
-            removed.map(|one| (one.kind.to_string(), one.name.clone())).unwrap_or_default();
+            removed.map(|object| (object.kind.to_string(), object.name.clone())).unwrap_or_default();
         v1::AuditObject { id: id.to_string(), kind, name, version }
     });
     // If the record has no caller, list the nodes that received certificates, so that the reader
     // can see what the record is about.
     let issued = record.issued.iter().filter(|_| record.has_no_caller());
-    let issued = issued.filter_map(|one| match &one.facts.subject {
+    let issued = issued.filter_map(|certificate| match &certificate.facts.subject {
         Subject::Node { id, .. } => Some(object(id.clone())),
         Subject::Authority | Subject::Unread => None,
     });
@@ -148,27 +148,27 @@ fn record_to(record: Record) -> v1::AuditRecord {
     }
 }
 
-fn open_to(OpenLogEntry { number, at, what, times }: OpenLogEntry) -> v1::AuditRecord {
-    let service = what.service.map(|service| object(service.to_string()));
+fn open_to(OpenLogEntry { number, at, what: access, times }: OpenLogEntry) -> v1::AuditRecord {
+    let service = access.service.map(|service| object(service.to_string()));
     as_open(v1::AuditRecord {
         number,
         at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
-        uid: what.uid,
-        pid: what.pid,
-        objects: vec![object(what.object)],
-        outcome: if what.is_refused {
+        uid: access.uid,
+        pid: access.pid,
+        objects: vec![object(access.object)],
+        outcome: if access.is_refused {
             i32::from(Code::PermissionDenied).cast_unsigned()
         } else {
             0
         },
         times,
         open: Some(v1::AuditOpen {
-            task: what.task.to_string(),
+            task: access.task.to_string(),
             service,
-            version: what.version,
-            program: what.program,
-            reader: what.reader,
-            gap: what.gap,
+            version: access.version,
+            program: access.program,
+            reader: access.reader,
+            gap: access.gap,
         }),
         ..v1::AuditRecord::default()
     })
@@ -178,9 +178,9 @@ fn open_to(OpenLogEntry { number, at, what, times }: OpenLogEntry) -> v1::AuditR
 /// record of a user's API call.
 pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
     let v1::AuditRecord { number, at, uid, pid, objects, outcome, times, open, .. } = record;
-    let objects = objects.into_iter().take(1).map(|one| object(one.id)).collect();
+    let objects = objects.into_iter().take(1).map(|target| object(target.id)).collect();
     let open = open.unwrap_or_default();
-    let open = Some(v1::AuditOpen { service: open.service.map(|one| object(one.id)), ..open });
+    let open = Some(v1::AuditOpen { service: open.service.map(|service| object(service.id)), ..open });
     let call = "open".to_owned();
     v1::AuditRecord {
         number,
@@ -199,16 +199,16 @@ pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
 /// Serves the leader's page requests on a worker until the session ends.
 pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
     let files = Files { audit: Audit::none(), opens };
-    let (pages, waiting) = mpsc::channel(1);
-    let mut asked =
-        AuditRelayClient::new(channel).serve(ReceiverStream::new(waiting)).await?.into_inner();
-    while let Some(question) = asked.message().await? {
-        let failed = |status: Status| v1::AuditPage {
+    let (pages, outgoing) = mpsc::channel(1);
+    let mut requests =
+        AuditRelayClient::new(channel).serve(ReceiverStream::new(outgoing)).await?.into_inner();
+    while let Some(request) = requests.message().await? {
+        let error_page = |status: Status| v1::AuditPage {
             error: status.message().to_owned(),
             ..v1::AuditPage::default()
         };
         // Ignore a failed send: it means that the session is closing, which also ends this loop.
-        pages.send(files.page(question, false).await.unwrap_or_else(failed)).await.ok();
+        pages.send(files.page(request, false).await.unwrap_or_else(error_page)).await.ok();
     }
     Ok(())
 }
@@ -223,22 +223,22 @@ pub struct Relay(Mutex<BTreeMap<NodeId, mpsc::Sender<RelayedRequest>>>);
 impl Relay {
     /// Registers a worker to receive requests, replacing its previous channel.
     pub fn listen(&self, node: NodeId) -> mpsc::Receiver<RelayedRequest> {
-        let (sender, questions) = mpsc::channel(QUEUED_REQUESTS_MAX);
-        let mut all = self.0.lock();
-        all.retain(|_, sender| !sender.is_closed());
-        all.insert(node, sender);
-        questions
+        let (sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
+        let mut workers = self.0.lock();
+        workers.retain(|_, sender| !sender.is_closed());
+        workers.insert(node, sender);
+        requests
     }
 
     pub async fn ask(
         &self,
         node: NodeId,
-        asked: v1::AuditPageRequest,
+        request: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
-        let gone = || Status::unavailable("the node has no session with the leader");
+        let no_session = || Status::unavailable("the node has no session with the leader");
         let worker = self.0.lock().get(&node).cloned();
-        let (answer, answered) = oneshot::channel();
-        worker.ok_or_else(gone)?.send((asked, answer)).await.map_err(|_| gone())?;
-        answered.await.map_err(|_| gone())
+        let (sender, receiver) = oneshot::channel();
+        worker.ok_or_else(no_session)?.send((request, sender)).await.map_err(|_| no_session())?;
+        receiver.await.map_err(|_| no_session())
     }
 }

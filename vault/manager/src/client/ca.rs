@@ -26,18 +26,18 @@ pub struct RootCaInfo {
 
 /// Asks a manager for the root bundle.
 pub async fn root(channel: Channel) -> Result<RootCaInfo, Status> {
-    let asked = swarmkit::GetRootCaCertificateRequest {};
-    let answer = CaClient::new(channel).get_root_ca_certificate(asked).await?.into_inner();
-    let roots = String::from_utf8(answer.certificate);
+    let request = swarmkit::GetRootCaCertificateRequest {};
+    let response = CaClient::new(channel).get_root_ca_certificate(request).await?.into_inner();
+    let roots = String::from_utf8(response.certificate);
     let roots = roots.map_err(|_| Status::internal("the root certificate is not valid PEM"))?;
-    let now_secs = Some(answer.coffer_now_secs).filter(|secs| *secs > 0);
+    let now_secs = Some(response.coffer_now_secs).filter(|secs| *secs > 0);
     Ok(RootCaInfo { roots, now_secs })
 }
 
 /// Asks a manager to sign a certificate request.
 pub async fn issue(
     channel: Channel,
-    request: String,
+    csr: String,
     token: &str,
     availability: Availability,
 ) -> Result<IssuedCertificate, Status> {
@@ -47,17 +47,17 @@ pub async fn issue(
         Availability::Pause => node_spec::Availability::Pause,
         Availability::Drain => node_spec::Availability::Drain,
     };
-    let asked = swarmkit::IssueNodeCertificateRequest {
+    let request = swarmkit::IssueNodeCertificateRequest {
         role: 0,
-        csr: request.into_bytes(),
+        csr: csr.into_bytes(),
         token: token.to_owned(),
         availability: availability.into(),
         coffer_level: Level::known().0,
     };
-    let node_id = client.issue_node_certificate(asked).await?.into_inner().node_id;
-    let asked = swarmkit::NodeCertificateStatusRequest { node_id: node_id.clone() };
-    let answer = client.node_certificate_status(asked).await?.into_inner();
-    let certificate = answer.certificate.unwrap_or_default().certificate;
+    let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
+    let request = swarmkit::NodeCertificateStatusRequest { node_id: node_id.clone() };
+    let response = client.node_certificate_status(request).await?.into_inner();
+    let certificate = response.certificate.unwrap_or_default().certificate;
     let certificate = String::from_utf8(certificate);
     let certificate =
         certificate.map_err(|_| Status::internal("the certificate is not valid PEM"))?;

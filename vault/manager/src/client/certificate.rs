@@ -39,44 +39,44 @@ pub async fn certify(
     addr: &str,
     tls: &Tls,
     node: NodeId,
-    own: &KeyAndCsr,
+    csr: &KeyAndCsr,
 ) -> Result<(Credentials, Claim), CertifyError> {
-    let known = request_certificate(addr, tls.client(), own).await;
-    let chain = match known {
+    let result = request_certificate(addr, tls.client(), csr).await;
+    let chain = match result {
         // In TLS 1.3, a rejected client certificate is only reported after the handshake and can
         // look like any other error. So after any error, check whether the server still trusts this
         // node.
         Err(_)
             if matches!(is_trusted_by_server(tls.client(), addr, ANY_MANAGER).await, Ok(false)) =>
         {
-            request_certificate(addr, tls.returning_client(), own).await?
+            request_certificate(addr, tls.returning_client(), csr).await?
         }
-        known => known?,
+        result => result?,
     };
     let roots = tls.roots();
     let der = pem_to_der(&chain)?;
     let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
     let claim = verify_chain(&der, &roots, tls.corrected(clock::now().secs()))?;
-    if claim.node != node.as_str() || claim.key != own.public.digest() {
+    if claim.node != node.as_str() || claim.key != csr.public.digest() {
         return Err(CertifyError::WrongNode);
     }
-    let key = Zeroizing::new(own.key.expose().to_vec());
+    let key = Zeroizing::new(csr.key.expose().to_vec());
     Ok((Credentials { chain, key, roots: roots.to_string() }, claim))
 }
 
 async fn request_certificate(
     addr: &str,
     config: std::sync::Arc<rustls::ClientConfig>,
-    own: &KeyAndCsr,
+    csr: &KeyAndCsr,
 ) -> Result<String, CertifyError> {
-    let asking = async {
+    let call = async {
         let channel = dial_once(config, addr, ANY_MANAGER).await;
         let channel = channel
             .map_err(|error| CertifyError::Refused(coffer_os::error_chain::chain(&error)))?;
-        let issued = ca::issue(channel, own.request.clone(), "", Availability::Active).await;
+        let issued = ca::issue(channel, csr.request.clone(), "", Availability::Active).await;
         issued.map_err(|status| CertifyError::Refused(status.message().to_owned()))
     };
     let issued =
-        timeout(2 * WORKER_CALL_MAX, asking).await.map_err(|_| CertifyError::Timeout)??;
+        timeout(2 * WORKER_CALL_MAX, call).await.map_err(|_| CertifyError::Timeout)??;
     Ok(issued.certificate)
 }

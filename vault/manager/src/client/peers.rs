@@ -81,27 +81,27 @@ pub async fn renew(
 /// Asks to be admitted as a manager with this address and peer key.
 pub async fn admit(
     channel: Channel,
-    place: &ManagerDescription,
+    description: &ManagerDescription,
     peer_key: KeyPin,
 ) -> Result<Admitted, Status> {
-    let ManagerDescription { addr, hostname, engine_version, level, machine: _ } = place.clone();
+    let ManagerDescription { addr, hostname, engine_version, level, machine: _ } = description.clone();
     let level = level.0;
     let peer_key = peer_key.0.to_vec();
     let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
-    let answer = ManagersClient::new(channel).admit(request).await?.into_inner();
-    let unlock_key = Zeroizing::new(answer.unlock_key);
-    let version = answer.lock_version;
+    let response = ManagersClient::new(channel).admit(request).await?.into_inner();
+    let unlock_key = Zeroizing::new(response.unlock_key);
+    let version = response.lock_version;
     let locked = match unlock_key.as_slice().try_into() {
         Ok(key) => Some(Locked { key: UnlockKey::new(key), version }),
         Err(_) if unlock_key.is_empty() => None,
         Err(_) => return Err(invalid("unlock key")),
     };
     Ok(Admitted {
-        cluster: ClusterId::parse(&answer.cluster_id).map_err(|_| invalid("cluster ID"))?,
-        raft_id: answer.raft_id,
-        recovery_epoch: answer.recovery_epoch,
-        membership: members_from(answer.membership)?,
-        keys: data_keys_from(answer.keys)?,
+        cluster: ClusterId::parse(&response.cluster_id).map_err(|_| invalid("cluster ID"))?,
+        raft_id: response.raft_id,
+        recovery_epoch: response.recovery_epoch,
+        membership: members_from(response.membership)?,
+        keys: data_keys_from(response.keys)?,
         locked,
     })
 }
@@ -109,7 +109,7 @@ pub async fn admit(
 /// Announces this manager's address to a peer, and asks which of `members` have been removed.
 pub async fn probe(
     channel: Channel,
-    own: Membership,
+    membership: Membership,
     addr: String,
     rollovers: &[Rollover],
     members: Vec<(NodeId, u64)>,
@@ -120,31 +120,31 @@ pub async fn probe(
         ..v1::ListedManager::default()
     });
     let request = v1::ProbeRequest {
-        cluster_id: own.cluster.to_string(),
+        cluster_id: membership.cluster.to_string(),
         addr,
         members: members.collect(),
-        node_id: own.node.to_string(),
+        node_id: membership.node.to_string(),
         clock: clock::now().nanos(),
         rollovers: rollovers.iter().map(Rollover::encode).collect(),
     };
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
-    let answer = client.probe(request).await?.into_inner();
+    let response = client.probe(request).await?.into_inner();
     Ok(ProbeResult {
-        node: NodeId::parse(&answer.node_id).map_err(|_| invalid("node ID"))?,
-        addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
-        recovery_epoch: answer.recovery_epoch,
-        has_leader: answer.has_leader,
-        clock: Timestamp::from_nanos(answer.clock),
-        is_key_old: answer.is_key_old,
-        removed: answer.removed.into_iter().take(MANAGERS_LISTED_MAX).collect(),
-        deleted: answer.deleted.into_iter().take(MANAGERS_LISTED_MAX).collect(),
-        rollovers: rollovers_from(&answer.rollovers),
-        membership: members_from(answer.membership)?,
+        node: NodeId::parse(&response.node_id).map_err(|_| invalid("node ID"))?,
+        addr: response.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
+        recovery_epoch: response.recovery_epoch,
+        has_leader: response.has_leader,
+        clock: Timestamp::from_nanos(response.clock),
+        is_key_old: response.is_key_old,
+        removed: response.removed.into_iter().take(MANAGERS_LISTED_MAX).collect(),
+        deleted: response.deleted.into_iter().take(MANAGERS_LISTED_MAX).collect(),
+        rollovers: rollovers_from(&response.rollovers),
+        membership: members_from(response.membership)?,
     })
 }
 
-fn invalid(what: &str) -> Status {
-    Status::internal(format!("the manager's response has an invalid {what}"))
+fn invalid(field: &str) -> Status {
+    Status::internal(format!("the manager's response has an invalid {field}"))
 }
 
 pub fn members_to(list: &MemberList) -> v1::MemberList {
@@ -161,35 +161,35 @@ fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
 /// Requests the list of managers and the responder's key rollover history.
 pub async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
     let client = ManagersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
-    let answer = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
-    let managers = answer.managers.into_iter().take(MANAGERS_LISTED_MAX).map(listed_from);
+    let response = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
+    let managers = response.managers.into_iter().take(MANAGERS_LISTED_MAX).map(listed_from);
     let managers = managers.collect::<Option<Vec<_>>>();
     let managers = managers.ok_or_else(|| Status::internal("cannot parse the list of managers"))?;
-    Ok((rollovers_from(&answer.rollovers), managers))
+    Ok((rollovers_from(&response.rollovers), managers))
 }
 
-pub fn rollovers_from(all: &[Vec<u8>]) -> Vec<Rollover> {
-    all.iter().take(ROLLOVERS_MAX).filter_map(|one| Rollover::decode(one)).collect()
+pub fn rollovers_from(encoded: &[Vec<u8>]) -> Vec<Rollover> {
+    encoded.iter().take(ROLLOVERS_MAX).filter_map(|bytes| Rollover::decode(bytes)).collect()
 }
 
-fn listed_from(one: v1::ListedManager) -> Option<ListedManager> {
-    let is_place = one.addr.is_empty() || one.addr.parse::<SocketAddr>().is_ok();
-    let keys = one
+fn listed_from(manager: v1::ListedManager) -> Option<ListedManager> {
+    let has_valid_addr = manager.addr.is_empty() || manager.addr.parse::<SocketAddr>().is_ok();
+    let keys = manager
         .keys
         .iter()
-        .filter(|_| is_place)
+        .filter(|_| has_valid_addr)
         .take(PINS_MAX)
         .map(|key| Some(KeyPin(key.as_slice().try_into().ok()?)));
-    let id = NodeId::parse(&one.node_id).ok()?;
+    let id = NodeId::parse(&manager.node_id).ok()?;
     let keys = keys.collect::<Option<_>>()?;
-    Some(ListedManager { id, raft_id: one.raft_id, addr: one.addr, keys })
+    Some(ListedManager { id, raft_id: manager.raft_id, addr: manager.addr, keys })
 }
 
-pub fn listed_to(one: &ListedManager) -> v1::ListedManager {
-    let keys = one.keys.iter().map(|key| key.0.to_vec()).collect();
-    let node_id = one.id.to_string();
-    let addr = one.addr.clone();
-    v1::ListedManager { node_id, raft_id: one.raft_id, addr, keys }
+pub fn listed_to(manager: &ListedManager) -> v1::ListedManager {
+    let keys = manager.keys.iter().map(|key| key.0.to_vec()).collect();
+    let node_id = manager.id.to_string();
+    let addr = manager.addr.clone();
+    v1::ListedManager { node_id, raft_id: manager.raft_id, addr, keys }
 }
 
 /// Checks that a peer is running. The response includes the peer's current time.
@@ -201,10 +201,10 @@ pub(crate) async fn hello(dialer: &Dialer, node_id: &str) -> Result<v1::HelloRes
 pub async fn logs(
     dialer: &Dialer,
     node_id: &str,
-    asked: v1::LogsRequest,
+    request: v1::LogsRequest,
 ) -> Result<Streaming<v1::LogsChunk>, Status> {
     let channel = dialer.channel(node_id, Lane::Output);
-    Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
+    Ok(ManagersClient::new(channel).logs(request).await?.into_inner())
 }
 
 /// Forwards an update of a TTL check to the leader.
@@ -257,40 +257,40 @@ pub struct Follower {
 
 /// Asks a peer for its report.
 pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
-    let answer = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
-    let followers = answer.followers.into_iter();
-    let followers = followers.map(|one| {
-        let v1::FollowerState { node_id, matched, silent_ms, stuck_ms } = one;
+    let response = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
+    let followers = response.followers.into_iter();
+    let followers = followers.map(|follower| {
+        let v1::FollowerState { node_id, matched, silent_ms, stuck_ms } = follower;
         (node_id, Follower { matched, silent_ms, stuck_ms })
     });
-    let warnings = answer.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|one| Warning {
-        text: line(&one.text),
-        hint: line(&one.hint),
-        is_urgent: one.urgent,
-        topic: Topic::of(&line(&one.id)),
+    let warnings = response.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|warning| Warning {
+        text: line(&warning.text),
+        hint: line(&warning.hint),
+        is_urgent: warning.urgent,
+        topic: Topic::of(&line(&warning.id)),
     });
-    let digests = answer.digests.into_iter();
+    let digests = response.digests.into_iter();
     let digests = digests.map(|v1::StateDigest { index, version, digest }| StateDigest {
         index,
         version,
         digest,
     });
     Ok(Report {
-        term: answer.term,
-        leader_id: answer.leader_id,
-        last_index: answer.last_index,
+        term: response.term,
+        leader_id: response.leader_id,
+        last_index: response.last_index,
         followers: followers.collect::<BTreeMap<_, _>>(),
         warnings: warnings.collect(),
-        lock_version: answer.lock_version,
-        has_unlock_command: answer.has_unlock_command,
-        has_unlock_trouble: answer.has_unlock_trouble,
-        api: answer.api,
-        has_conflict: answer.has_conflict,
+        lock_version: response.lock_version,
+        has_unlock_command: response.has_unlock_command,
+        has_unlock_trouble: response.has_unlock_trouble,
+        api: response.api,
+        has_conflict: response.has_conflict,
         digests: digests.collect(),
     })
 }
 
 /// Sanitizes a peer's text for display by reducing it to one line of limited length.
 pub fn line(text: &str) -> String {
-    text.chars().filter(|one| !one.is_control()).take(REPORT_TEXT_CHARS_MAX).collect()
+    text.chars().filter(|c| !c.is_control()).take(REPORT_TEXT_CHARS_MAX).collect()
 }

@@ -34,7 +34,7 @@ impl Controller for AuditHeads {
         &mut self,
         manager: &Arc<Manager>,
         _view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, PublishError> {
         let is_due = if self.has_started {
             manager.consensus().raft_status().leader.is_some()
@@ -54,14 +54,14 @@ impl Controller for AuditHeads {
 }
 
 async fn has_losses(manager: &Manager, view: View) -> Result<bool, PublishError> {
-    let Some(known) = published(&view.state, manager.node_id()) else { return Ok(false) };
-    let Some(reports) = manager.audit_reports(Some(&known)).await? else { return Ok(false) };
+    let Some(heads) = published(&view.state, manager.node_id()) else { return Ok(false) };
+    let Some(reports) = manager.audit_reports(Some(&heads)).await? else { return Ok(false) };
     let losses = |log: Log| {
         log.of(&reports).losses(
             log,
-            log.of(&known.chains),
-            known.at,
-            known.keep_secs,
+            log.of(&heads.chains),
+            heads.at,
+            heads.keep_secs,
             manager.now(),
         )
     };

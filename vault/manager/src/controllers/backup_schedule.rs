@@ -74,20 +74,20 @@ impl Controller for BackupSchedule {
         &mut self,
         manager: &Arc<Manager>,
         _view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, ScheduledBackupError> {
         let view = manager.consensus().view();
-        if leads {
+        if is_leader {
             assign_next(manager, &view).await;
         }
-        let own = manager.node_id();
+        let local_id = manager.node_id();
         if let Some(cluster) = view.state.cluster()
             && let Some(schedule) = &cluster.backups.schedule
-            && let Some(asked) = cluster.backups.pending.filter(|asked| asked.node == own)
-            && self.done != Some(asked)
+            && let Some(pending) = cluster.backups.pending.filter(|pending| pending.node == local_id)
+            && self.done != Some(pending)
         {
-            self.done = Some(asked);
-            back_up_and_report(manager, asked, schedule).await?;
+            self.done = Some(pending);
+            back_up_and_report(manager, pending, schedule).await?;
         }
         Ok(Next::Within(POLL_INTERVAL))
     }
@@ -100,15 +100,15 @@ impl Controller for BackupSchedule {
 /// Assigns the next backup to a manager if one is due. Runs on the leader.
 async fn assign_next(manager: &Manager, view: &View) {
     let Some(cluster) = view.state.cluster() else { return };
-    let own = manager.node_id();
-    let heard = |status| matches!(status, NodeStatus::Ready);
-    let ready = view.state.managers().filter(|node| node.id == own || heard(node.status));
+    let local_id = manager.node_id();
+    let is_ready = |status| matches!(status, NodeStatus::Ready);
+    let ready = view.state.managers().filter(|node| node.id == local_id || is_ready(node.status));
     let ready: Vec<_> =
-        ready.map(|node| Candidate { node: node.id, is_leader: node.id == own }).collect();
+        ready.map(|node| Candidate { node: node.id, is_leader: node.id == local_id }).collect();
     let now = manager.now();
-    let Some(maker) = cluster.backups.next(now, &ready) else { return };
+    let Some(assignee) = cluster.backups.next(now, &ready) else { return };
     if let Err(error) =
-        manager.act(Action::Cluster(ClusterAction::Backup(BackupChange::Request(maker)))).await
+        manager.act(Action::Cluster(ClusterAction::Backup(BackupChange::Request(assignee)))).await
     {
         tracing::debug!(%error, "cannot assign the next backup yet");
     }
@@ -118,21 +118,21 @@ async fn assign_next(manager: &Manager, view: &View) {
 /// the backup is still assigned to this manager.
 async fn back_up_and_report(
     manager: &Manager,
-    asked: PendingBackup,
+    pending: PendingBackup,
     schedule: &Schedule,
 ) -> Result<(), ScheduledBackupError> {
     let outcome = make(manager, schedule).await;
-    if let Ok(made) = &outcome {
-        tracing::info!(file = %made.path.display(), bytes = made.bytes, "scheduled backup completed");
+    if let Ok(file) = &outcome {
+        tracing::info!(file = %file.path.display(), bytes = file.bytes, "scheduled backup completed");
     }
-    let summary = outcome.as_ref().map(|made| (made.index, made.bytes));
+    let summary = outcome.as_ref().map(|file| (file.index, file.bytes));
     let summary = summary.map_err(ToString::to_string);
     loop {
-        let waits = manager.consensus().view();
-        let waits = waits.state.cluster().and_then(|cluster| cluster.backups.pending);
+        let current = manager.consensus().view();
+        let current = current.state.cluster().and_then(|cluster| cluster.backups.pending);
         let report =
-            Action::Cluster(ClusterAction::Backup(BackupChange::Report(asked, summary.clone())));
-        if waits != Some(asked) || manager.act(report).await.is_ok() {
+            Action::Cluster(ClusterAction::Backup(BackupChange::Report(pending, summary.clone())));
+        if current != Some(pending) || manager.act(report).await.is_ok() {
             return outcome.map(drop);
         }
         sleep(POLL_INTERVAL).await;
@@ -151,15 +151,15 @@ async fn make(manager: &Manager, schedule: &Schedule) -> Result<BackupFile, Sche
     let (header, view, ring) = save(manager, false).await?;
     let needed = view.state.memory_bytes().saturating_add(RESERVE_BYTES);
     let schedule = schedule.clone();
-    let making = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         make_file(&schedule, lock, header, &view, &ring, needed)
     });
-    making.await.map_err(|_| ScheduledBackupError::Aborted)?
+    task.await.map_err(|_| ScheduledBackupError::Aborted)?
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ScheduledBackupError {
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ScheduledBackupError {
     let path = path.display().to_string();
-    move |source| ScheduledBackupError::Io { what, path, source }
+    move |source| ScheduledBackupError::Io { what: action, path, source }
 }
 
 fn make_file(
@@ -174,17 +174,17 @@ fn make_file(
     prepare(dir, needed)?;
     let path = dir.join(name_of(header.cluster, header.taken_at, header.index));
     // Include the node ID, because other managers may share the directory.
-    let draft = dir.join(format!(".coffer-{}.part", header.node));
-    let made = write_draft(&draft, lock, header, view, ring).and_then(|(bytes, digest)| {
-        verify(&draft, bytes, &digest, schedule.recipients.len())?;
-        fs::rename(&draft, &path).map_err(failed("renaming to", &path))?;
-        let folder = File::open(dir).and_then(|dir| dir.sync_all());
-        folder.map_err(failed("flushing", dir))?;
+    let temp_path = dir.join(format!(".coffer-{}.part", header.node));
+    let written = write_draft(&temp_path, lock, header, view, ring).and_then(|(bytes, digest)| {
+        verify(&temp_path, bytes, &digest, schedule.recipients.len())?;
+        fs::rename(&temp_path, &path).map_err(failed("renaming to", &path))?;
+        let synced = File::open(dir).and_then(|dir| dir.sync_all());
+        synced.map_err(failed("flushing", dir))?;
         Ok(bytes)
     });
-    let bytes = made.inspect_err(|_| {
+    let bytes = written.inspect_err(|_| {
         // Ignore a failure, because the next backup replaces any leftover temporary file.
-        fs::remove_file(&draft).ok();
+        fs::remove_file(&temp_path).ok();
     })?;
     // Prune only after the new backup is complete.
     prune(dir, header.cluster, schedule.keep, header.taken_at);
@@ -193,9 +193,9 @@ fn make_file(
 
 fn prepare(dir: &Path, needed: u64) -> Result<(), ScheduledBackupError> {
     fs::create_dir_all(dir).map_err(failed("creating", dir))?;
-    let found = fs::metadata(dir).map_err(failed("inspecting", dir))?;
+    let metadata = fs::metadata(dir).map_err(failed("inspecting", dir))?;
     let path = dir.display().to_string();
-    if found.permissions().mode() & 0o022 != 0 {
+    if metadata.permissions().mode() & 0o022 != 0 {
         return Err(ScheduledBackupError::Open { path });
     }
     let disk = rustix::fs::statvfs(dir).map_err(io::Error::from);
@@ -226,30 +226,30 @@ impl<W: Write> Write for HashingWriter<W> {
 
 /// Writes and flushes the temporary file, and returns its size and digest.
 fn write_draft(
-    draft: &Path,
+    temp_path: &Path,
     lock: Lock,
     header: Header,
     view: &View,
     ring: &Keyring,
 ) -> Result<(u64, Digest), ScheduledBackupError> {
-    match fs::remove_file(draft) {
+    match fs::remove_file(temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(failed("removing", draft)(error));
+            return Err(failed("removing", temp_path)(error));
         }
         Err(_) | Ok(()) => {}
     }
     // Use `create_new`, which does not follow symlinks. The old file was just removed, so anything
     // at this path now was created by another process.
-    let file = File::options().write(true).create_new(true).open(draft);
-    let file = file.map_err(failed("creating", draft))?;
+    let file = File::options().write(true).create_new(true).open(temp_path);
+    let file = file.map_err(failed("creating", temp_path))?;
     let out = BufWriter::new(&file);
-    let mut counted = HashingWriter { out, bytes: 0, digest: Context::new(&SHA256) };
-    let written = write(&mut counted, lock, header, view, ring).and_then(|()| counted.flush());
-    written.map_err(failed("writing", draft))?;
-    let bytes = counted.bytes;
-    let digest = counted.digest.clone().finish();
-    drop(counted);
-    file.sync_all().map_err(failed("flushing", draft))?;
+    let mut writer = HashingWriter { out, bytes: 0, digest: Context::new(&SHA256) };
+    let written = write(&mut writer, lock, header, view, ring).and_then(|()| writer.flush());
+    written.map_err(failed("writing", temp_path))?;
+    let bytes = writer.bytes;
+    let digest = writer.digest.clone().finish();
+    drop(writer);
+    file.sync_all().map_err(failed("flushing", temp_path))?;
     Ok((bytes, digest))
 }
 
@@ -257,28 +257,28 @@ fn write_draft(
 /// with the expected number of recipients. Decryption cannot be tested, because the cluster does
 /// not have the recipients' keys.
 fn verify(
-    draft: &Path,
+    temp_path: &Path,
     bytes: u64,
     digest: &Digest,
     recipients: usize,
 ) -> Result<(), ScheduledBackupError> {
-    let file = File::open(draft).map_err(failed("opening", draft))?;
+    let file = File::open(temp_path).map_err(failed("opening", temp_path))?;
     // Drop the page cache so that the read really comes from the disk.
     rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)
-        .map_err(|errno| failed("reading", draft)(errno.into()))?;
+        .map_err(|errno| failed("reading", temp_path)(errno.into()))?;
     let mut reader = BufReader::with_capacity(1 << 18, file);
     let mut head = Vec::new();
-    let read = reader.by_ref().take(HEAD_BYTES_MAX).read_to_end(&mut head);
-    read.map_err(failed("reading", draft))?;
+    let result = reader.by_ref().take(HEAD_BYTES_MAX).read_to_end(&mut head);
+    result.map_err(failed("reading", temp_path))?;
     let stanzas = head.windows(STANZA.len()).filter(|window| *window == STANZA).count();
-    let mut counted = HashingWriter { out: io::sink(), bytes: 0, digest: Context::new(&SHA256) };
-    let copied = counted.write_all(&head).and_then(|()| io::copy(&mut reader, &mut counted));
-    copied.map_err(failed("reading", draft))?;
-    let is_whole = counted.bytes == bytes && counted.digest.finish().as_ref() == digest.as_ref();
-    if is_whole && head.starts_with(AGE) && stanzas >= recipients {
+    let mut writer = HashingWriter { out: io::sink(), bytes: 0, digest: Context::new(&SHA256) };
+    let copied = writer.write_all(&head).and_then(|()| io::copy(&mut reader, &mut writer));
+    copied.map_err(failed("reading", temp_path))?;
+    let is_intact = writer.bytes == bytes && writer.digest.finish().as_ref() == digest.as_ref();
+    if is_intact && head.starts_with(AGE) && stanzas >= recipients {
         return Ok(());
     }
-    Err(ScheduledBackupError::Differs { path: draft.display().to_string() })
+    Err(ScheduledBackupError::Differs { path: temp_path.display().to_string() })
 }
 
 fn name_start(cluster: ClusterId) -> String {
@@ -286,29 +286,29 @@ fn name_start(cluster: ClusterId) -> String {
 }
 
 /// Returns a backup's file name. Names sort in chronological order.
-fn name_of(cluster: ClusterId, at: Timestamp, index: u64) -> String {
-    format!("{}{}-{index:012}{NAME_END}", name_start(cluster), stamp(at))
+fn name_of(cluster: ClusterId, time: Timestamp, index: u64) -> String {
+    format!("{}{}-{index:012}{NAME_END}", name_start(cluster), stamp(time))
 }
 
 /// Formats a time as, for example, `20260131T235959Z`.
-fn stamp(at: Timestamp) -> String {
-    at.to_second().replace(['-', ':'], "")
+fn stamp(time: Timestamp) -> String {
+    time.to_second().replace(['-', ':'], "")
 }
 
 /// Removes all but the newest `keep` of this cluster's scheduled backups. A file dated after
 /// `newest` counts as the oldest: it was named by a wrong clock, and would otherwise never go.
 fn prune(dir: &Path, cluster: ClusterId, keep: u32, newest: Timestamp) {
     let Ok(entries) = fs::read_dir(dir) else { return };
-    let start = name_start(cluster);
+    let prefix = name_start(cluster);
     let length = name_of(cluster, Timestamp::default(), 0).len();
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut ours: Vec<_> = names
-        .filter(|name| name.len() == length && name.starts_with(&start) && name.ends_with(NAME_END))
+    let mut backups: Vec<_> = names
+        .filter(|name| name.len() == length && name.starts_with(&prefix) && name.ends_with(NAME_END))
         .collect();
     let latest_name = name_of(cluster, newest.plus(1_000_000_000), 0);
-    ours.sort_by_key(|name| (*name < latest_name, name.clone()));
-    let surplus = ours.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
-    for name in &ours[..surplus] {
+    backups.sort_by_key(|name| (*name < latest_name, name.clone()));
+    let surplus = backups.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
+    for name in &backups[..surplus] {
         if let Err(error) = fs::remove_file(dir.join(name)) {
             tracing::warn!(%error, file = name, "cannot remove an old backup");
         }
@@ -335,52 +335,52 @@ mod tests {
 
     #[test]
     fn pruning_removes_only_this_clusters_oldest_backups() {
-        let folder = coffer_testkit::folder();
-        let own = ClusterId::from_entropy([1; 17]);
+        let dir = coffer_testkit::folder();
+        let cluster_id = ClusterId::from_entropy([1; 17]);
         let other = ClusterId::from_entropy([2; 17]);
         let name = |cluster, n| name_of(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
-        let mut kept: Vec<_> = [3, 4].map(|n| name(own, n)).into();
-        kept.extend([name(other, 1), "mine.age".into(), format!("{}note.age", name_start(own))]);
-        for name in kept.iter().cloned().chain([1, 2, 999].map(|n| name(own, n))) {
-            fs::write(folder.path().join(name), b"x").unwrap();
+        let mut expected: Vec<_> = [3, 4].map(|n| name(cluster_id, n)).into();
+        expected.extend([name(other, 1), "mine.age".into(), format!("{}note.age", name_start(cluster_id))]);
+        for name in expected.iter().cloned().chain([1, 2, 999].map(|n| name(cluster_id, n))) {
+            fs::write(dir.path().join(name), b"x").unwrap();
         }
-        prune(folder.path(), own, 2, Timestamp::from_secs(4));
-        let left = fs::read_dir(folder.path()).unwrap().flatten();
-        let mut left: Vec<_> = left.map(|entry| entry.file_name().into_string().unwrap()).collect();
-        left.sort();
-        kept.sort();
-        assert_eq!(left, kept);
+        prune(dir.path(), cluster_id, 2, Timestamp::from_secs(4));
+        let remaining = fs::read_dir(dir.path()).unwrap().flatten();
+        let mut remaining: Vec<_> = remaining.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        remaining.sort();
+        expected.sort();
+        assert_eq!(remaining, expected);
     }
 
     #[test]
     fn corrupted_backup_fails_verification() {
-        let folder = coffer_testkit::folder();
-        let path = folder.path().join("draft");
-        let whole = [AGE, b"-> X25519 a\nb", STANZA, b"c\nd\n--- mac\nsealed"].concat();
-        let digest = ring::digest::digest(&SHA256, &whole);
-        let length = u64::try_from(whole.len()).unwrap();
-        let verified = |bytes: &[u8], recipients| {
+        let dir = coffer_testkit::folder();
+        let path = dir.path().join("draft");
+        let contents = [AGE, b"-> X25519 a\nb", STANZA, b"c\nd\n--- mac\nsealed"].concat();
+        let digest = ring::digest::digest(&SHA256, &contents);
+        let length = u64::try_from(contents.len()).unwrap();
+        let verifies = |bytes: &[u8], recipients| {
             fs::write(&path, bytes).unwrap();
             verify(&path, length, &digest, recipients).is_ok()
         };
-        assert!(verified(&whole, 2));
-        assert!(!verified(&whole, 3), "a recipient is missing");
-        assert!(!verified(&whole[..whole.len() - 1], 2), "cut");
-        let mut flipped = whole;
+        assert!(verifies(&contents, 2));
+        assert!(!verifies(&contents, 3), "a recipient is missing");
+        assert!(!verifies(&contents[..contents.len() - 1], 2), "cut");
+        let mut flipped = contents;
         *flipped.last_mut().unwrap() ^= 1;
-        assert!(!verified(&flipped, 2));
+        assert!(!verifies(&flipped, 2));
     }
 
     #[test]
     fn world_writable_or_full_directory_is_rejected() {
-        let folder = coffer_testkit::folder();
-        let dir = folder.path().join("backups");
+        let temp_dir = coffer_testkit::folder();
+        let dir = temp_dir.path().join("backups");
         prepare(&dir, 0).unwrap();
-        let refused = prepare(&dir, u64::MAX).unwrap_err().to_string();
-        assert!(refused.contains("are needed"), "{refused}");
+        let message = prepare(&dir, u64::MAX).unwrap_err().to_string();
+        assert!(message.contains("are needed"), "{message}");
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-        let refused = prepare(&dir, 0).unwrap_err().to_string();
-        assert!(refused.contains("chmod go-w"), "{refused}");
+        let message = prepare(&dir, 0).unwrap_err().to_string();
+        assert!(message.contains("chmod go-w"), "{message}");
         assert!(prepare(Path::new("/proc/no"), 0).is_err());
     }
 }

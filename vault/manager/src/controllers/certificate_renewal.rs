@@ -36,7 +36,7 @@ impl Controller for CertificateRenewal {
         &mut self,
         manager: &Arc<Manager>,
         _view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, RenewError> {
         renew_if_due(manager, self.draw).await.map(Next::After)
     }
@@ -48,11 +48,11 @@ impl Controller for CertificateRenewal {
 
 /// Renews the certificate if it is due, and returns the delay until the next check. The delay is
 /// always short, because clocks can be changed and machines can be suspended.
-async fn renew_if_due(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
+async fn renew_if_due(manager: &Arc<Manager>, jitter: u32) -> Result<Duration, RenewError> {
     // Check the certificate that is in use rather than the one in the node's record, because the
     // two can differ after a crash.
     let now_secs = manager.wall_time().secs();
-    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw, now_secs);
+    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, jitter, now_secs);
     if now_secs < due_secs {
         return Ok(Duration::from_secs(due_secs - now_secs).min(NODE_RENEW_CHECK_INTERVAL));
     }

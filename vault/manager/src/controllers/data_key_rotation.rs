@@ -73,11 +73,11 @@ impl Controller for DataKeyRotation {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, RotationError> {
         follow(manager, view, &mut self.0).await?;
-        let waits = view.state.pending_actions().key_after_lock.is_some();
-        Ok(if waits { Next::Within(RETRY) } else { Next::Change })
+        let is_waiting = view.state.pending_actions().key_after_lock.is_some();
+        Ok(if is_waiting { Next::Within(RETRY) } else { Next::Change })
     }
 
     fn log_failure(error: &str) {
@@ -102,17 +102,17 @@ type KeyReason = (Epoch, Vec<u64>);
 async fn follow(
     manager: &Manager,
     view: &View,
-    leading: &mut LeaderProgress,
+    progress: &mut LeaderProgress,
 ) -> Result<(), RotationError> {
     let state = &view.state;
     if state.cluster().is_none() {
         return Ok(());
     }
-    let meant = state.key_in_use();
+    let key_in_use = state.key_in_use();
     // Fetch a missing key only if an up-to-date view still uses it. While a manager replays its
     // log, it passes through old epochs whose keys the leader has already destroyed.
-    if !manager.keys().ring().has(meant) && manager.read().await?.state.key_in_use() == meant {
-        ring::fetch(manager, meant).await?;
+    if !manager.keys().ring().has(key_in_use) && manager.read().await?.state.key_in_use() == key_in_use {
+        ring::fetch(manager, key_in_use).await?;
     }
     if manager.keys().ring().epochs().any(|epoch| epoch < state.oldest_epoch()) {
         // Write a new snapshot before destroying the old keys, because the current snapshot may
@@ -124,12 +124,12 @@ async fn follow(
         );
     }
     if !manager.consensus().raft_status().is_leader {
-        *leading = LeaderProgress::default();
+        *progress = LeaderProgress::default();
         return Ok(());
     }
-    let due = state.pending_actions().due_keys(leading.has_locked(manager, state));
+    let due = state.pending_actions().due_keys(progress.has_locked(manager, state));
     if !due.is_empty() || state.wanted_epoch() > state.epoch() {
-        begin(manager, state.epoch(), (state.wanted_epoch(), due), leading).await?;
+        begin(manager, state.epoch(), (state.wanted_epoch(), due), progress).await?;
     } else if state.epoch() != state.oldest_epoch() {
         reseal(manager).await?;
     }
@@ -140,10 +140,10 @@ impl LeaderProgress {
     /// Returns whether this manager's disk is locked and the other managers have had time to lock
     /// theirs.
     fn has_locked(&mut self, manager: &Manager, state: &State) -> bool {
-        let asked = state.pending_actions().key_after_lock;
-        let asked = asked.filter(|_| manager.locking().disk_key.is_locked());
-        let known = self.locked.filter(|(index, _)| Some(*index) == asked);
-        self.locked = known.or_else(|| Some((asked?, Instant::now())));
+        let request_index = state.pending_actions().key_after_lock;
+        let request_index = request_index.filter(|_| manager.locking().disk_key.is_locked());
+        let existing = self.locked.filter(|(index, _)| Some(*index) == request_index);
+        self.locked = existing.or_else(|| Some((request_index?, Instant::now())));
         self.locked.is_some_and(|(_, since)| since.elapsed() >= KEY_AFTER_LOCK_DELAY)
     }
 }
@@ -153,22 +153,22 @@ impl LeaderProgress {
 async fn begin(
     manager: &Manager,
     in_use: Epoch,
-    wish: KeyReason,
-    leading: &mut LeaderProgress,
+    reason: KeyReason,
+    progress: &mut LeaderProgress,
 ) -> Result<(), RotationError> {
     let is_usable = |(epoch, digest): (Epoch, KeyDigest)| {
         epoch > in_use && manager.keys().ring().has((epoch, Some(digest)))
     };
-    let (epoch, digest) = match &leading.made {
-        Some((known, key)) if *known == wish && is_usable(*key) => *key,
+    let (epoch, digest) = match &progress.made {
+        Some((previous, key)) if *previous == reason && is_usable(*key) => *key,
         _ => {
             let key = manager.keys().add_epoch(in_use, !manager.consensus().is_alone())?;
             tracing::info!(epoch = key.0.0, "generated a new data key");
             key
         }
     };
-    let fulfils = wish.1.clone();
-    leading.made = Some((wish, (epoch, digest)));
+    let fulfils = reason.1.clone();
+    progress.made = Some((reason, (epoch, digest)));
     // Replication sends the new key before this log entry, so a majority of managers has the key
     // once the entry commits.
     manager
@@ -205,16 +205,16 @@ fn next_batch(
     let Some(cluster) = state.cluster() else { return Ok(Vec::new()) };
     let key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
     let mut batch = Batch { ring, newest: key, values: Vec::new(), bytes: 0 };
-    for (what, context, sealed) in state.own_sealed().filter(|(.., sealed)| sealed.epoch < newest) {
+    for (location, context, sealed) in state.own_sealed().filter(|(.., sealed)| sealed.epoch < newest) {
         if batch.bytes >= RESEAL_BATCH_BYTES {
             return Ok(batch.values);
         }
-        batch.add(what, &context, sealed)?;
+        batch.add(location, &context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {
-        let all = state.with_deleted(class);
-        let all = all.flat_map(|object| object.versions.iter().map(move |one| (object.id, one)));
-        for (object, version) in all.filter(|(_, version)| version.sealed.epoch < newest) {
+        let objects = state.with_deleted(class);
+        let versions = objects.flat_map(|object| object.versions.iter().map(move |version| (object.id, version)));
+        for (object, version) in versions.filter(|(_, version)| version.sealed.epoch < newest) {
             if batch.bytes >= RESEAL_BATCH_BYTES {
                 return Ok(batch.values);
             }
@@ -222,8 +222,8 @@ fn next_batch(
             let version_number = version.number;
             let context =
                 SealContext { cluster: cluster.id, kind, object, version: version_number };
-            let what = SealedAt::Version(class, object, version_number);
-            batch.add(what, &context, &version.sealed)?;
+            let location = SealedAt::Version(class, object, version_number);
+            batch.add(location, &context, &version.sealed)?;
         }
     }
     Ok(batch.values)
@@ -239,7 +239,7 @@ struct Batch<'a> {
 impl Batch<'_> {
     fn add(
         &mut self,
-        what: SealedAt,
+        location: SealedAt,
         context: &SealContext,
         old: &Sealed,
     ) -> Result<(), RotationError> {
@@ -249,7 +249,7 @@ impl Batch<'_> {
             open(key, context, old).map_err(|source| RotationError::Value { epoch, source })?;
         let sealed = seal(self.newest, context, entropy::random(), &value);
         self.bytes += sealed.text.len();
-        self.values.push(Resealed { what, sealed });
+        self.values.push(Resealed { what: location, sealed });
         Ok(())
     }
 }

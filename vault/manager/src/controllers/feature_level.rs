@@ -28,20 +28,20 @@ impl Controller for FeatureLevel {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
-        let members: Vec<_> = view.state.managers().map(|node| node.level).collect();
-        if leads && next_level(view.state.level(), &members) > view.state.level() {
-            raise(manager, &members, env!("CARGO_PKG_VERSION")).await?;
+        let levels: Vec<_> = view.state.managers().map(|node| node.level).collect();
+        if is_leader && next_level(view.state.level(), &levels) > view.state.level() {
+            raise(manager, &levels, env!("CARGO_PKG_VERSION")).await?;
         }
         Ok(Next::Change)
     }
 }
 
 /// Raises the level to the highest one that all of these members support.
-async fn raise(manager: &Manager, members: &[Level], version: &str) -> Result<(), CallError> {
+async fn raise(manager: &Manager, levels: &[Level], version: &str) -> Result<(), CallError> {
     let current = manager.read().await?.state.level();
-    let level = next_level(current, members);
+    let level = next_level(current, levels);
     if level > current {
         let version = version.to_owned();
         manager
@@ -60,26 +60,27 @@ mod tests {
     // Covers cases 40, 49 in docs/attacks.md.
     #[tokio::test]
     async fn outdated_daemon_refuses_to_start_and_names_required_version() {
-        let folder = coffer_testkit::folder();
-        let manager = testing::manager(&folder).await;
+        let dir = coffer_testkit::folder();
+        let manager = testing::manager(&dir).await;
+        let index = manager.read().await.unwrap().state.index();
         raise(&manager, &[Level::FIRST], "0.1.0").await.unwrap();
         let view = manager.read().await.unwrap();
-        assert_eq!((view.state.level(), view.state.index()), (Level::FIRST, view.state.index()));
+        assert_eq!((view.state.level(), view.state.index()), (Level::FIRST, index));
         // Raise the level beyond what this build supports, as a newer daemon would.
         let next = Level(Level::known().0 + 1);
         raise(&manager, &[Level(next.0 + 1), next], "0.9.0").await.unwrap();
         assert_eq!(manager.read().await.unwrap().state.level(), next);
         manager.consensus().stop().await;
         drop(manager);
-        let opened = Manager::open(folder.path(), limits(folder.path())).await;
+        let opened = Manager::open(dir.path(), limits(dir.path())).await;
         let Err(error) = opened else { panic!("the manager started unexpectedly") };
-        let mut said = error.to_string();
+        let mut message = error.to_string();
         let mut cause = std::error::Error::source(&error);
-        while let Some(next) = cause {
-            said = format!("{said}: {next}");
-            cause = next.source();
+        while let Some(source) = cause {
+            message = format!("{message}: {source}");
+            cause = source.source();
         }
-        assert!(said.contains("log entry"), "{said}");
-        assert!(said.contains(&format!("feature level {next} of cofferd 0.9.0")), "{said}");
+        assert!(message.contains("log entry"), "{message}");
+        assert!(message.contains(&format!("feature level {next} of cofferd 0.9.0")), "{message}");
     }
 }

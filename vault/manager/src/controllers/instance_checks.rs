@@ -30,8 +30,8 @@ pub struct InstanceChecks {
 
 impl InstanceChecks {
     /// Creates a controller that avoids the given ports as well as the cluster's.
-    pub fn avoiding(own_ports: Vec<u16>) -> Self {
-        Self { own_ports, probes: JoinSet::new() }
+    pub fn avoiding(local_ports: Vec<u16>) -> Self {
+        Self { own_ports: local_ports, probes: JoinSet::new() }
     }
 }
 
@@ -50,9 +50,9 @@ impl Controller for InstanceChecks {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
-        if !leads || self.watched(&view.state) {
+        if !is_leader || self.watched(&view.state) {
             return Ok(Next::Change);
         }
         let ports = view.state.reserved_ports(&self.own_ports);
@@ -69,9 +69,9 @@ impl Controller for InstanceChecks {
             timers.report(&state, now, now_ms)
         });
         if let Some(report) = report.flatten().map(RegistrationAction::Report)
-            && let standing = manager.consensus().raft_status()
-            && standing.is_leader
-            && !standing.has_lost_quorum()
+            && let raft_status = manager.consensus().raft_status()
+            && raft_status.is_leader
+            && !raft_status.has_lost_quorum()
         {
             manager.change_registrations(RequestContext::default(), report).await?;
         }

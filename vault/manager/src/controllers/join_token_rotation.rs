@@ -30,9 +30,9 @@ impl Controller for JoinTokenRotation {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, AdmitError> {
-        if leads && view.state.pending_actions().is_token_due() {
+        if is_leader && view.state.pending_actions().is_token_due() {
             change_tokens(manager).await?;
             tracing::info!("a manager was removed or demoted: the join tokens were rotated");
         }

@@ -26,14 +26,14 @@ const PROBES: usize = 3;
 pub async fn announce(
     manager: Arc<Manager>,
     mut description: ManagerDescription,
-    mut silence: watch::Receiver<Option<Timestamp>>,
+    mut silent_since: watch::Receiver<Option<Timestamp>>,
 ) {
-    let mut warned = false;
+    let mut has_warned = false;
     let id = manager.node_id();
-    let given = description.addr.clone();
+    let advertised = description.addr.clone();
     let machine = description.machine.take();
     loop {
-        let known = match manager.read().await {
+        let record = match manager.read().await {
             Ok(view) => view.state.node(id).cloned(),
             Err(CallError::Propose(ProposeError::Stopped)) => return,
             Err(_) => {
@@ -41,26 +41,26 @@ pub async fn announce(
                 continue;
             }
         };
-        let Some(node) = known else { return };
-        if !given.is_empty() && given != node.addr && !is_reachable(&manager, &given).await {
-            if !std::mem::replace(&mut warned, true) {
-                warn_of_wrong_address(&manager, &given);
+        let Some(node) = record else { return };
+        if !advertised.is_empty() && advertised != node.addr && !is_reachable(&manager, &advertised).await {
+            if !std::mem::replace(&mut has_warned, true) {
+                warn_of_wrong_address(&manager, &advertised);
             }
             sleep(RETRY_DELAY).await;
             continue;
         }
-        let engine_silent_since = *silence.borrow_and_update();
+        let engine_silent_since = *silent_since.borrow_and_update();
         description.machine =
             machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
-        description.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
-        let is_known = description.is_recorded_in(&node)
+        description.addr.clone_from(if advertised.is_empty() { &node.addr } else { &advertised });
+        let is_recorded = description.is_recorded_in(&node)
             || manager
                 .act(Action::Node(NodeAction::DescribeManager(id, description.clone())))
                 .await
                 .is_ok();
-        if !is_known {
+        if !is_recorded {
             sleep(RETRY_DELAY).await;
-        } else if !wait_for_engine_change(&manager, &mut silence).await {
+        } else if !wait_for_engine_change(&manager, &mut silent_since).await {
             return;
         }
     }
@@ -70,14 +70,14 @@ pub async fn announce(
 /// change.
 async fn wait_for_engine_change(
     manager: &Manager,
-    silence: &mut watch::Receiver<Option<Timestamp>>,
+    silent_since: &mut watch::Receiver<Option<Timestamp>>,
 ) -> bool {
-    let mut leads = manager.consensus().leads();
+    let mut leadership = manager.consensus().leads();
     tokio::select! {
         // This fails immediately on a node without an engine.
-        changed = silence.changed() => changed.is_ok(),
+        changed = silent_since.changed() => changed.is_ok(),
         // This only completes when consensus stops.
-        _ = leads.wait_for(|_| false) => false,
+        _ = leadership.wait_for(|_| false) => false,
     }
 }
 
@@ -97,8 +97,8 @@ async fn is_reachable(manager: &Manager, addr: &str) -> bool {
 }
 
 fn warn_of_wrong_address(manager: &Manager, addr: &str) {
-    let own = manager.node_id();
-    match manager.consensus().with_state(|state| state.manager_at(own, addr)) {
+    let local_id = manager.node_id();
+    match manager.consensus().with_state(|state| state.manager_at(local_id, addr)) {
         Some(other) => tracing::warn!(
             "{addr} is the address of manager {other}. Give each manager its own --advertise-addr"
         ),
@@ -111,7 +111,7 @@ fn warn_of_wrong_address(manager: &Manager, addr: &str) {
 /// Warns if this manager's recorded address does not belong to any local interface.
 pub fn warn_if_address_not_local(manager: &Manager) {
     let view = manager.consensus().view();
-    let addr = view.state.node(manager.node_id()).and_then(|own| own.addr.parse().ok());
+    let addr = view.state.node(manager.node_id()).and_then(|node| node.addr.parse().ok());
     if let Some(addr) = addr.filter(|addr: &SocketAddr| !address::is_local(addr.ip())) {
         tracing::warn!(
             %addr,

@@ -41,7 +41,7 @@ impl Controller for PeerKeyRotation {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, RotationError> {
         if !own_seat(manager, &view.state).is_changing_key() {
             return Ok(Next::Change);
@@ -50,15 +50,15 @@ impl Controller for PeerKeyRotation {
         // key changes that finished long ago.
         let seat = own_seat(manager, &manager.read().await?.state);
         let Some(change) = advance(manager, seat).await? else { return Ok(Next::Change) };
-        let own = manager.membership();
-        manager.act(Action::Node(NodeAction::ChangeSeat(own.node, own.raft_id, change))).await?;
+        let membership = manager.membership();
+        manager.act(Action::Node(NodeAction::ChangeSeat(membership.node, membership.raft_id, change))).await?;
         Ok(Next::Change)
     }
 }
 
 fn own_seat(manager: &Manager, state: &State) -> Seat {
-    let own = manager.membership();
-    let node = state.node(own.node).filter(|node| node.raft_id == Some(own.raft_id));
+    let membership = manager.membership();
+    let node = state.node(membership.node).filter(|node| node.raft_id == Some(membership.raft_id));
     node.map(|node| node.seat).unwrap_or_default()
 }
 

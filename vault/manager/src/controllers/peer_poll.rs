@@ -41,11 +41,11 @@ impl Controller for PeerPoll {
         &mut self,
         manager: &Arc<Manager>,
         _view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
         let mut peers = manager.consensus().raft_status().members;
         peers.retain(|member| member.raft_id != manager.membership().raft_id);
-        let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= CLOCK_POLL_INTERVAL);
+        let is_due = self.polled_at.is_none_or(|time| time.elapsed() >= CLOCK_POLL_INTERVAL);
         if peers.is_empty() || !is_due && !is_urgent(manager, &peers) {
             return Ok(Next::After(URGENT_INTERVAL));
         }
@@ -56,7 +56,7 @@ impl Controller for PeerPoll {
             () = consensus_stopped(&mut leadership) => return Ok(Next::Change),
             responses = join_all(peers.iter().map(|peer| poll(manager, peer))) => responses,
         };
-        if leads && !self.hand_over_if_unfit(manager).await {
+        if is_leader && !self.hand_over_if_unfit(manager).await {
             compare_states_if_due(manager, &responses).await?;
         }
         Ok(Next::After(URGENT_INTERVAL))
@@ -66,7 +66,7 @@ impl Controller for PeerPoll {
 impl PeerPoll {
     /// Hands leadership to a fitter manager, if there is one. Returns whether it tried.
     async fn hand_over_if_unfit(&mut self, manager: &Manager) -> bool {
-        let has_tried = self.handed_over_at.is_none_or(|at| at.elapsed() >= HANDOVER_INTERVAL)
+        let has_tried = self.handed_over_at.is_none_or(|time| time.elapsed() >= HANDOVER_INTERVAL)
             && manager.consensus().hand_over_to_fitter(manager.fitness()).await;
         if has_tried {
             self.handed_over_at = Some(Instant::now());
@@ -112,8 +112,8 @@ async fn compare_states_if_due(
     uncompared_indexes: &[Option<u64>],
 ) -> Result<(), CallError> {
     let times = manager.times();
-    let is_due = manager.consensus().digests().last_request().is_none_or(|(index, at)| {
-        times.stamp.distance(at) >= COMPARE_INTERVAL_NS
+    let is_due = manager.consensus().digests().last_request().is_none_or(|(index, time)| {
+        times.stamp.distance(time) >= COMPARE_INTERVAL_NS
             || uncompared_indexes.iter().flatten().any(|applied| *applied >= index)
     });
     let has_majority = !manager.consensus().raft_status().has_lost_quorum();

@@ -22,21 +22,21 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// Probes peers until consensus stops or this manager's removal is confirmed. Returns `true` if the
 /// manager was removed.
 pub async fn until_removed(manager: &Manager) -> bool {
-    let mut leads = manager.consensus().leads();
+    let mut leadership = manager.consensus().leads();
     tokio::select! {
         () = Box::pin(watch(manager)) => true,
         never = Box::pin(call_silent_learners(manager)) => match never {},
-        _ = leads.wait_for(|_| false) => false,
+        _ = leadership.wait_for(|_| false) => false,
     }
 }
 
 async fn call_silent_learners(manager: &Manager) -> Infallible {
     loop {
         sleep(PROBE_EVERY).await;
-        let standing = manager.consensus().raft_status();
-        let learners = standing.members.iter().filter(|one| standing.is_leader && !one.is_voter);
-        let silent = learners.filter(|one| one.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
-        let addresses = silent.filter_map(|one| manager.dialer().address_of(&one.node_id));
+        let raft_status = manager.consensus().raft_status();
+        let learners = raft_status.members.iter().filter(|member| raft_status.is_leader && !member.is_voter);
+        let silent = learners.filter(|member| member.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
+        let addresses = silent.filter_map(|member| manager.dialer().address_of(&member.node_id));
         manager.probe_all(addresses.collect::<Vec<_>>(), PROBE_TIMEOUT).await;
     }
 }
@@ -77,8 +77,8 @@ async fn hear_from_all_peers(manager: &Manager) {
     let mut peers = BTreeSet::new();
     let mut addresses = BTreeSet::new();
     loop {
-        let rest = &manager.peer_addresses() - &addresses;
-        for reply in manager.probe_all(rest, PROBE_TIMEOUT).await {
+        let unprobed = &manager.peer_addresses() - &addresses;
+        for reply in manager.probe_all(unprobed, PROBE_TIMEOUT).await {
             peers.extend(reply.peer);
             addresses.insert(reply.addr);
         }
@@ -92,16 +92,16 @@ async fn hear_from_all_peers(manager: &Manager) {
 }
 
 fn demotion(manager: &Manager) -> Option<Demotion> {
-    let own = manager.node_id();
-    manager.consensus().with_state(|state| state.node(own)?.seat.demotion)
+    let local_id = manager.node_id();
+    manager.consensus().with_state(|state| state.node(local_id)?.seat.demotion)
 }
 
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
-    let own = manager.membership().raft_id;
+    let local_id = manager.membership().raft_id;
     let members = manager.consensus().raft_status().members;
     let keeps_vote =
-        members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_losing_vote);
-    let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();
+        members.iter().any(|member| member.raft_id == local_id && member.is_voter && !member.is_losing_vote);
+    let other_voters = members.iter().filter(|member| member.raft_id != local_id && member.is_voter).count();
     is_removal_certain(
         &manager.credible(replies.to_vec()),
         !keeps_vote || demotion(manager).is_some(),

@@ -58,21 +58,21 @@ impl Controller for RaftMembership {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, StepError> {
-        let standing = manager.consensus().raft_status();
-        if !standing.is_leader || view.state.cluster().is_none() {
+        let raft_status = manager.consensus().raft_status();
+        if !raft_status.is_leader || view.state.cluster().is_none() {
             return Ok(Next::Within(CHECK_EVERY));
         }
-        self.report(manager, &view.state, &standing).await;
-        let known = membership_view(&standing, &view.state);
-        if !known.steps().is_empty() && take_a_step(manager).await? {
+        self.report(manager, &view.state, &raft_status).await;
+        let members = membership_view(&raft_status, &view.state);
+        if !members.steps().is_empty() && take_a_step(manager).await? {
             return Ok(Next::Now);
         }
-        let is_pending = |one: &RecordedManager| {
-            known.role_obstacle(one).is_some() || one.seat.next_key.is_some()
+        let is_pending = |record: &RecordedManager| {
+            members.role_obstacle(record).is_some() || record.seat.next_key.is_some()
         };
-        let is_busy = known.records.iter().any(is_pending);
+        let is_busy = members.records.iter().any(is_pending);
         Ok(Next::Within(if is_busy { CHECK_SOON } else { CHECK_EVERY }))
     }
 }
@@ -83,12 +83,12 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     // Read the state before the Raft status, so that the membership is at least as recent as the
     // node records.
     let view = manager.read().await?;
-    let standing = consensus.raft_status();
-    if !standing.is_leader || !standing.is_membership_committed {
+    let raft_status = consensus.raft_status();
+    if !raft_status.is_leader || !raft_status.is_membership_committed {
         return Ok(false);
     }
     let take = |membership_view, step| async move { take(manager, &membership_view, step).await };
-    try_steps(membership_view(&standing, &view.state), || consensus.heartbeat_round(), take).await
+    try_steps(membership_view(&raft_status, &view.state), || consensus.heartbeat_round(), take).await
 }
 
 /// Tries the possible membership changes in order until one succeeds.
@@ -138,30 +138,30 @@ async fn take(
     membership_view: &MembershipView,
     step: MembershipStep,
 ) -> Result<(), StepError> {
-    let listed = |one: RecordedManager| ListedManager {
-        id: one.id,
-        raft_id: one.raft_id,
-        addr: one.addr,
-        keys: one.seat.keys(),
+    let to_listed = |record: RecordedManager| ListedManager {
+        id: record.id,
+        raft_id: record.raft_id,
+        addr: record.addr,
+        keys: record.seat.keys(),
     };
     let change = match step {
         MembershipStep::SetVoters(voters) => {
             tracing::info!(?voters, "changing the voters");
             MemberChange::SetVoters(voters)
         }
-        MembershipStep::AddLearner(one) => {
+        MembershipStep::AddLearner(record) => {
             // Add the node only after it has responded with its peer key, which shows that its
             // files are in place and that it will not ask to be admitted again. Until then, it
             // could restart with a different key and an empty disk.
-            let addr = manager.dialer().verified_address(one.raft_id);
-            let addr = addr.unwrap_or_else(|| one.addr.clone());
-            if manager.key_at(&addr).await != one.seat.peer_key {
-                return Err(StepError::Unreachable { name: one.name, addr });
+            let addr = manager.dialer().verified_address(record.raft_id);
+            let addr = addr.unwrap_or_else(|| record.addr.clone());
+            if manager.key_at(&addr).await != record.seat.peer_key {
+                return Err(StepError::Unreachable { name: record.name, addr });
             }
-            tracing::info!(node = %one.id, addr, "adding a non-voting manager");
-            MemberChange::SetMember(listed(one))
+            tracing::info!(node = %record.id, addr, "adding a non-voting manager");
+            MemberChange::SetMember(to_listed(record))
         }
-        MembershipStep::UpdateMember(one) => MemberChange::SetMember(listed(one)),
+        MembershipStep::UpdateMember(record) => MemberChange::SetMember(to_listed(record)),
         MembershipStep::RemoveLearner(raft_id) => MemberChange::RemoveLearner(raft_id),
         MembershipStep::HandOver => {
             let is_done = manager.consensus().hand_over().await;
@@ -169,7 +169,7 @@ async fn take(
         }
         MembershipStep::ChangeSeat(id, raft_id, change) => {
             let mut members = membership_view.members.iter();
-            let is_silent = members.any(|one| one.raft_id == raft_id && !one.is_responsive);
+            let is_silent = members.any(|member| member.raft_id == raft_id && !member.is_responsive);
             if change == SeatChange::StartDemotion && is_silent {
                 // Mark the unresponsive manager as down now. It gets no more heartbeats once the
                 // demotion starts, and `node rm` needs to know that it is down.
@@ -185,34 +185,34 @@ async fn take(
 impl RaftMembership {
     /// Records which Raft members are reachable. For all other nodes, their sessions provide this
     /// information.
-    async fn report(&mut self, manager: &Manager, state: &State, standing: &RaftStatus) {
-        let learners = standing.members.iter().filter(|member| !member.is_voter);
-        let since = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
-        self.learners = learners.map(|member| (member.raft_id, since(member.raft_id))).collect();
+    async fn report(&mut self, manager: &Manager, state: &State, raft_status: &RaftStatus) {
+        let learners = raft_status.members.iter().filter(|member| !member.is_voter);
+        let first_seen = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
+        self.learners = learners.map(|member| (member.raft_id, first_seen(member.raft_id))).collect();
         let changed = state.managers().filter_map(|node| {
-            let status = self.status(node, manager, standing)?;
+            let status = self.status(node, manager, raft_status)?;
             (status != node.status).then_some((node.id, status))
         });
         let changed: Vec<_> = changed.collect();
         // A leader that was suspended or partitioned sees every member as unresponsive. It must not
         // report that, because the report would be forwarded to its successor.
         if !changed.is_empty()
-            && !standing.has_lost_quorum()
+            && !raft_status.has_lost_quorum()
             && let Err(error) = manager.act(Action::Node(NodeAction::Report(changed))).await
         {
             tracing::debug!(%error, "cannot record which managers are down");
         }
     }
 
-    fn status(&self, node: &Node, manager: &Manager, standing: &RaftStatus) -> Option<NodeStatus> {
-        let member = standing.of_node(node.id.as_str())?;
-        let since = self.learners.get(&member.raft_id);
-        if member.matched.is_none() && since.is_some_and(|at| at.elapsed() < FIRST_RESPONSE_TIMEOUT)
+    fn status(&self, node: &Node, manager: &Manager, raft_status: &RaftStatus) -> Option<NodeStatus> {
+        let member = raft_status.of_node(node.id.as_str())?;
+        let first_seen = self.learners.get(&member.raft_id);
+        if member.matched.is_none() && first_seen.is_some_and(|time| time.elapsed() < FIRST_RESPONSE_TIMEOUT)
         {
             return None;
         }
-        let silent = member.silent_millis.unwrap_or_default();
-        if node.id != manager.node_id() && silent >= MANAGER_SILENT_MS {
+        let silent_ms = member.silent_millis.unwrap_or_default();
+        if node.id != manager.node_id() && silent_ms >= MANAGER_SILENT_MS {
             return Some(NodeStatus::Down);
         }
         // Report a member as ready only once it has responded to this leader. Skip a manager that
@@ -265,18 +265,18 @@ mod tests {
         victim: u64,
         is_dead: bool,
     ) -> Vec<MembershipStep> {
-        let all: BTreeSet<_> = membership_view.members.iter().map(|one| one.raft_id).collect();
+        let ids: BTreeSet<_> = membership_view.members.iter().map(|member| member.raft_id).collect();
         let is_dead = Cell::new(is_dead);
-        let tried = RefCell::new(Vec::new());
+        let steps = RefCell::new(Vec::new());
         let is_alive = |id: &u64| *id != victim || !is_dead.get();
-        let round = || ready(all.iter().copied().filter(is_alive).collect());
+        let round = || ready(ids.iter().copied().filter(is_alive).collect());
         let take = |_, step| {
             is_dead.set(true);
-            tried.borrow_mut().push(step);
+            steps.borrow_mut().push(step);
             ready(Err(MemberChangeError::NoSuccessor.into()))
         };
         try_steps(membership_view, round, take).await.ok();
-        tried.into_inner()
+        steps.into_inner()
     }
 
     #[tokio::test]

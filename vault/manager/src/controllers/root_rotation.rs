@@ -52,21 +52,21 @@ impl Controller for RootRotation {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, FollowError> {
-        let look = Throttle::begin();
+        let throttle = Throttle::begin();
         deny_old_roots(manager, &view.state);
         let is_up_to_date = is_up_to_date(manager, &view.state);
-        let rest = look.end();
+        let pause = throttle.end();
         if is_up_to_date {
-            rest.take().await;
+            pause.take().await;
             // Keep polling, because a renewal that started earlier may reinstall the old roots.
             return Ok(Next::Within(Duration::from_secs(5)));
         }
         // Use an up-to-date view. While a manager replays its log, it passes through roots that
         // were retired long ago.
         let followed = follow(manager, &manager.read().await?.state).await;
-        let driven = if leads { drive(manager).await } else { Ok(()) };
+        let driven = if is_leader { drive(manager).await } else { Ok(()) };
         followed.and(driven)?;
         Ok(Next::After(POLL_INTERVAL))
     }
@@ -85,14 +85,14 @@ fn deny_old_roots(manager: &Manager, state: &State) {
 /// Returns whether no rotation is in progress and this manager's roots and certificate are up to
 /// date.
 fn is_up_to_date(manager: &Manager, state: &State) -> bool {
-    let rotates = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
+    let is_rotating = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
     let instructions = state.trust_update_for(manager.node_id());
     let is_done = |instructions: TrustInstructions| {
         let is_trusted =
             instructions.ack.is_none() && instructions.bundle == *manager.tls().roots();
         is_trusted && !instructions.is_to_renew && !has_lost_certificate(manager, state)
     };
-    !rotates && instructions.is_none_or(is_done)
+    !is_rotating && instructions.is_none_or(is_done)
 }
 
 /// Returns whether this manager's certificate is no longer valid and its node record has a
@@ -100,7 +100,7 @@ fn is_up_to_date(manager: &Manager, state: &State) -> bool {
 /// since been retired.
 fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
     let chain = manager.tls().chain();
-    let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
+    let is_recorded = state.node(manager.node_id()).is_none_or(|node| node.certificate == *chain);
     let is_rejected = |der: Vec<Vec<u8>>| {
         let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
         verify_chain(&der, &manager.tls().roots(), manager.wall_time().secs()).is_err()
@@ -132,13 +132,13 @@ async fn step(manager: &Manager, step: RotationStep) -> Result<(), CallError> {
     ignore_stale_step(manager.act(Action::Cluster(ClusterAction::Root(step))).await.map(drop))
 }
 
-fn ignore_stale_step(done: Result<(), CallError>) -> Result<(), CallError> {
-    match done {
+fn ignore_stale_step(result: Result<(), CallError>) -> Result<(), CallError> {
+    match result {
         Err(CallError::Refused(Refusal::Root(refusal))) => {
             tracing::debug!("skipped a root rotation step: {refusal}");
             Ok(())
         }
-        done => done,
+        result => result,
     }
 }
 

@@ -36,30 +36,30 @@ impl Controller for Scheduler {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
-        if !leads {
+        if !is_leader {
             return Ok(Next::Change);
         }
         let now = manager.now();
         if view.state.is_before_gap(now) {
             return Ok(Next::After(Self::RETRY));
         }
-        let (plan, is_about_values, rest) = view
+        let (plan, watches_values, pause) = view
             .on_other_thread(move |state| {
-                let look = Throttle::begin();
+                let throttle = Throttle::begin();
                 let plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
-                (plan, depends_on_values(state), look.end())
+                (plan, depends_on_values(state), throttle.end())
             })
             .await;
         if !plan.changes.is_empty() {
             manager.act(Action::Service(ServiceAction::ChangeTasks(plan.changes))).await?;
             // Pause before the next plan, or tasks that keep failing would keep a CPU core busy.
-            rest.take().await;
+            pause.take().await;
             return Ok(Next::Now);
         }
-        self.is_about_values = is_about_values;
-        rest.take().await;
-        Ok(plan.wake_at.map_or(Next::Change, |at| Next::Within(clock::between(now, at))))
+        self.is_about_values = watches_values;
+        pause.take().await;
+        Ok(plan.wake_at.map_or(Next::Change, |wake_at| Next::Within(clock::between(now, wake_at))))
     }
 }

@@ -80,34 +80,34 @@ struct SecretResponse {
 
 /// Asks a plugin for a secret's value.
 pub async fn fetch(
-    folder: &Path,
+    dir: &Path,
     driver: &DriverName,
     name: &SecretName,
     labels: &Labels,
 ) -> Result<Plaintext, PluginError> {
-    let socket = folder.join(format!("{driver}.sock"));
+    let socket = dir.join(format!("{driver}.sock"));
     if !socket.exists() {
         return Err(PluginError::NotFound(driver.clone(), socket.display().to_string()));
     }
     let plugin = Local::at(socket);
-    let failed = |error| PluginError::Call(driver.clone(), error);
-    let known: Activation =
-        plugin.call_as(Method::POST, "/Plugin.Activate", None).await.map_err(failed)?;
-    if !known.implements.iter().flatten().any(|kind| kind == KIND) {
+    let to_error = |error| PluginError::Call(driver.clone(), error);
+    let activation: Activation =
+        plugin.call_as(Method::POST, "/Plugin.Activate", None).await.map_err(to_error)?;
+    if !activation.implements.iter().flatten().any(|kind| kind == KIND) {
         return Err(PluginError::Kind(driver.clone()));
     }
     let request = SecretRequest { secret_name: name.as_str(), secret_labels: labels.as_map() };
     let request = serde_json::to_value(request).expect("all map keys are strings");
-    let answer = plugin.call_as(Method::POST, "/SecretProvider.GetSecret", Some(request)).await;
-    let answer: SecretResponse = answer.map_err(failed)?;
+    let response = plugin.call_as(Method::POST, "/SecretProvider.GetSecret", Some(request)).await;
+    let response: SecretResponse = response.map_err(to_error)?;
     // The response buffers contain the secret value, but they are wiped when they are freed.
-    if let Some(error) = answer.err.filter(|error| !error.is_empty()) {
+    if let Some(error) = response.err.filter(|error| !error.is_empty()) {
         return Err(PluginError::Refused(driver.clone(), error));
     }
-    if answer.do_not_reuse {
+    if response.do_not_reuse {
         return Err(PluginError::NotReusable(driver.clone()));
     }
-    let value = STANDARD.decode(answer.value.unwrap_or_default());
+    let value = STANDARD.decode(response.value.unwrap_or_default());
     let value = Plaintext::new(value.map_err(|_| PluginError::Garbled(driver.clone()))?);
     Ok(value.checked(Class::Secret)?)
 }
@@ -121,8 +121,8 @@ pub struct SecretDrivers {
 }
 
 impl SecretDrivers {
-    pub fn at(folder: PathBuf) -> Self {
-        Self { folder, asked: BTreeMap::new() }
+    pub fn at(dir: PathBuf) -> Self {
+        Self { folder: dir, asked: BTreeMap::new() }
     }
 }
 
@@ -140,29 +140,29 @@ impl Controller for SecretDrivers {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, RefreshError> {
         let drivers = view.state.drivers();
         let drivers = drivers.filter(|(_, driver)| driver.refresh_secs > 0);
         let due: Vec<_> = drivers.map(|(id, driver)| (id, Arc::clone(driver))).collect();
-        self.asked.retain(|id, _| due.iter().any(|(due, _)| due == id));
-        if !leads {
+        self.asked.retain(|id, _| due.iter().any(|(due_id, _)| due_id == id));
+        if !is_leader {
             self.asked.clear();
         }
-        let mut failed = None;
-        for (id, driver) in due.iter().filter(|_| leads) {
-            let last = self.asked.entry(*id).or_insert_with(Instant::now);
-            if last.elapsed() < Duration::from_secs(driver.refresh_secs.into()) {
+        let mut last_error = None;
+        for (id, driver) in due.iter().filter(|_| is_leader) {
+            let fetched_at = self.asked.entry(*id).or_insert_with(Instant::now);
+            if fetched_at.elapsed() < Duration::from_secs(driver.refresh_secs.into()) {
                 continue;
             }
-            *last = Instant::now();
+            *fetched_at = Instant::now();
             if let Err(error) = refresh(manager, &self.folder, *id, driver).await {
                 let text = chain(&error);
                 tracing::warn!(secret = %id, error = text, "cannot refresh a secret from its driver; keeping the current value");
-                failed = Some(error);
+                last_error = Some(error);
             }
         }
-        match failed {
+        match last_error {
             Some(error) => Err(error),
             // Keep polling, because creating a secret does not change the watched indexes.
             None if due.is_empty() => Ok(Next::Within(IDLE_POLL_INTERVAL)),
@@ -184,7 +184,7 @@ pub enum RefreshError {
 /// Fetches a secret's value, and adds a version if it has changed.
 async fn refresh(
     manager: &Manager,
-    folder: &Path,
+    dir: &Path,
     id: ObjectId,
     driver: &Driver,
 ) -> Result<(), RefreshError> {
@@ -195,7 +195,7 @@ async fn refresh(
         // A canary is in progress, and a new version would reach all tasks untested.
         return Ok(());
     }
-    let value = fetch(folder, &driver.name, &secret.name, &secret.labels).await?;
+    let value = fetch(dir, &driver.name, &secret.name, &secret.labels).await?;
     if manager.is_current(Class::Secret, &secret, &value)? {
         return Ok(());
     }

@@ -37,26 +37,26 @@ impl Controller for SecretRollout {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
         let state = &view.state;
-        let all = [Class::Secret, Class::Config];
-        let is_out = all.into_iter().any(|class| state.canaries(class).next().is_some());
+        let classes = [Class::Secret, Class::Config];
+        let has_canary = classes.into_iter().any(|class| state.canaries(class).next().is_some());
         let now = manager.now();
-        if is_out && leads {
-            let mut watched = std::mem::take(&mut self.watched);
-            let decided = view.on_other_thread(move |state| {
-                let look = Throttle::begin();
-                (decide(state, now, &mut watched), watched, look.end())
+        if has_canary && is_leader {
+            let mut timers = std::mem::take(&mut self.watched);
+            let task = view.on_other_thread(move |state| {
+                let throttle = Throttle::begin();
+                (decide(state, now, &mut timers), timers, throttle.end())
             });
-            let (decisions, watched, rest) = decided.await;
-            self.watched = watched;
+            let (decisions, timers, pause) = task.await;
+            self.watched = timers;
             for decision in decisions {
                 take(manager, decision).await?;
             }
-            rest.take().await;
+            pause.take().await;
         }
-        Ok(if is_out { Next::Within(POLL_INTERVAL) } else { Next::Change })
+        Ok(if has_canary { Next::Within(POLL_INTERVAL) } else { Next::Change })
     }
 }
 

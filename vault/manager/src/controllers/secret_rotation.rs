@@ -40,22 +40,22 @@ impl Controller for SecretRotation {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
-        if !leads || view.state.scheduled().next().is_none() {
+        if !is_leader || view.state.scheduled().next().is_none() {
             return Ok(Next::Change);
         }
         let now = manager.now();
-        let found = view.on_other_thread(move |state| {
-            let look = Throttle::begin();
-            (due_steps(state, now), look.end())
+        let task = view.on_other_thread(move |state| {
+            let throttle = Throttle::begin();
+            (due_steps(state, now), throttle.end())
         });
-        let (due, rest) = found.await;
+        let (due, pause) = task.await;
         for (secret, step) in &due {
             let action = action_for(manager, &view.state, secret, step);
             manager.act(Action::Secret(SecretAction::Rotation(Box::new(action)))).await?;
         }
-        rest.take().await;
+        pause.take().await;
         Ok(if due.is_empty() { Next::Within(POLL_INTERVAL) } else { Next::Now })
     }
 }
@@ -68,13 +68,13 @@ fn due_steps(state: &State, now: Timestamp) -> Vec<(Arc<Versioned>, DueStep)> {
             by_author.entry(&rotation.author).or_default().push((Arc::clone(secret), step));
         }
     }
-    let first = by_author.into_values().flat_map(|mut steps| {
+    let due = by_author.into_values().flat_map(|mut steps| {
         steps.sort_by_key(|(secret, _)| {
-            secret.rotation().map(|one| (one.step == RoundStep::Idle, one.next_at))
+            secret.rotation().map(|rotation| (rotation.step == RoundStep::Idle, rotation.next_at))
         });
         steps.into_iter().take(STEPS_PER_AUTHOR_MAX)
     });
-    first.collect()
+    due.collect()
 }
 
 fn action_for(

@@ -52,7 +52,7 @@ impl Controller for StoredCertificates {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, Infallible> {
         if self.due.is_empty() {
             self.find_changed(&view.state);
@@ -72,10 +72,10 @@ impl Controller for StoredCertificates {
 impl StoredCertificates {
     fn find_changed(&mut self, state: &State) {
         self.due = std::mem::take(&mut self.closed);
-        let seen = std::mem::replace(&mut self.seen, state.index());
+        let last_index = std::mem::replace(&mut self.seen, state.index());
         for class in [Class::Secret, Class::Config] {
-            let all = state.of_class(class).iter();
-            let changed = all.filter(|object| object.meta.version_index > seen);
+            let objects = state.of_class(class).iter();
+            let changed = objects.filter(|object| object.meta.version_index > last_index);
             self.due.extend(changed.map(|object| (class, object.id)));
         }
     }
@@ -92,8 +92,8 @@ impl StoredCertificates {
         };
         match manager.open_version(class, id, version) {
             Ok(value) => {
-                let found = Validity::of_first(value.expose()).map(|one| (version.number, one));
-                manager.meters().stored_certificates.note(class, id, found);
+                let certificate = Validity::of_first(value.expose()).map(|validity| (version.number, validity));
+                manager.meters().stored_certificates.note(class, id, certificate);
             }
             Err(_) => self.closed.push((class, id)),
         }

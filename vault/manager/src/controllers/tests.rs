@@ -27,10 +27,10 @@ impl Controller for Failing {
         &mut self,
         _manager: &Arc<Manager>,
         _view: &View,
-        _leads: bool,
+        _is_leader: bool,
     ) -> Result<Next, NotYet> {
         match self.0.checked_sub(1) {
-            Some(left) => self.0 = left,
+            Some(remaining) => self.0 = remaining,
             None => return Ok(Next::Within(Duration::from_mins(1))),
         }
         Err(NotYet)
@@ -39,8 +39,8 @@ impl Controller for Failing {
 
 #[tokio::test]
 async fn controller_retries_until_success_and_stops_with_consensus() {
-    let folder = coffer_testkit::folder();
-    let space = Space::watch(folder.path().to_owned()).unwrap();
+    let dir = coffer_testkit::folder();
+    let space = Space::watch(dir.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let limits = Limits {
         memory_budget: 1 << 20,
@@ -56,8 +56,8 @@ async fn controller_retries_until_success_and_stops_with_consensus() {
         addr: "192.0.2.1:2377".into(),
         ..ClusterInitOptions::default()
     };
-    let manager = Arc::new(init_cluster(folder.path(), options, limits).await.unwrap());
-    let running = tokio::spawn(run(Failing(3), Arc::clone(&manager)));
+    let manager = Arc::new(init_cluster(dir.path(), options, limits).await.unwrap());
+    let task = tokio::spawn(run(Failing(3), Arc::clone(&manager)));
     let status = || manager.controllers().all().remove("failing").unwrap_or_default();
     let succeeded = async {
         while status().succeeded_at.is_none() {
@@ -65,9 +65,9 @@ async fn controller_retries_until_success_and_stops_with_consensus() {
         }
     };
     timeout(Duration::from_secs(30), succeeded).await.unwrap();
-    let now = status();
-    assert_eq!((now.failures, now.failed.unwrap().1.as_str()), (0, "not yet"));
-    assert!(now.next_at > now.succeeded_at, "the next run is scheduled");
+    let latest = status();
+    assert_eq!((latest.failures, latest.failed.unwrap().1.as_str()), (0, "not yet"));
+    assert!(latest.next_at > latest.succeeded_at, "the next run is scheduled");
     manager.consensus().stop().await;
-    timeout(Duration::from_secs(30), running).await.expect("the controller should stop").unwrap();
+    timeout(Duration::from_secs(30), task).await.expect("the controller should stop").unwrap();
 }

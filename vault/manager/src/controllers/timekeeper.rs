@@ -40,7 +40,7 @@ impl Controller for Timekeeper {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
         let times = manager.times();
         let state = &view.state;
@@ -52,7 +52,7 @@ impl Controller for Timekeeper {
         else {
             return Ok(Next::Within(CHECK_INTERVAL));
         };
-        if leads && self.is_tick_due(state, &times, lead_ns) {
+        if is_leader && self.is_tick_due(state, &times, lead_ns) {
             manager.act(TimeChange::Tick { lead_ns, compares_states: false }.into()).await?;
         }
         self.last_wall = times.wall;

@@ -33,16 +33,16 @@ impl Controller for TrashExpiry {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CallError> {
-        let Some(next) = self.watched(&view.state).filter(|_| leads) else {
+        let Some(next_expiry) = self.watched(&view.state).filter(|_| is_leader) else {
             return Ok(Next::Change);
         };
         let now = manager.now();
         let ids = view.state.expired_secrets(now);
         if ids.is_empty() {
-            let left = Duration::from_nanos(next.since(view.state.trusted_time(now)));
-            return Ok(Next::Within(left.clamp(Duration::from_millis(100), INTERVAL)));
+            let remaining = Duration::from_nanos(next_expiry.since(view.state.trusted_time(now)));
+            return Ok(Next::Within(remaining.clamp(Duration::from_millis(100), INTERVAL)));
         }
         let has_more = ids.len() == TRASH_BATCH_MAX;
         let change = TrashChange { ids, seen: view.state.index(), step: TrashStep::Expire };

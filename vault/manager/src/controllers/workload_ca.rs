@@ -32,13 +32,13 @@ impl Controller for WorkloadCa {
         &mut self,
         manager: &Arc<Manager>,
         view: &View,
-        leads: bool,
+        is_leader: bool,
     ) -> Result<Next, CertError> {
         let workload = view.state.workload();
         let times = manager.times();
         let now_secs = times.wall.secs();
         let expired_by = times.wall.min(times.stamp);
-        let Some(authority) = workload.authority.as_ref().filter(|_| leads) else {
+        let Some(authority) = workload.authority.as_ref().filter(|_| is_leader) else {
             return Ok(Next::Change);
         };
         let is_on_hold = view.state.time_history().hold.is_some();
@@ -55,7 +55,7 @@ impl Controller for WorkloadCa {
             let trusted_secs = view.state.trusted_time(expired_by).secs();
             let blockers =
                 view.on_other_thread(move |state| state.rotation_blockers(trusted_secs)).await;
-            if blockers.iter().any(|one| !one.needs_operator) {
+            if blockers.iter().any(|blocker| !blocker.needs_operator) {
                 return Ok(Next::Within(ROTATION_INTERVAL));
             }
             blockers.is_empty().then_some(CertAction::Advance(authority.version))

@@ -69,7 +69,7 @@ impl GuessCharge<'_> {
 pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
     let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
     let user = || LimitKey::User(counted_as(actor.uid));
-    Some(rights.identity().map_or_else(user, |one| LimitKey::Identity(one.id)))
+    Some(rights.identity().map_or_else(user, |identity| LimitKey::Identity(identity.id)))
 }
 
 impl Manager {
@@ -79,13 +79,13 @@ impl Manager {
         &self,
         context: RequestContext,
         freshness: Freshness,
-        wanted: &[(String, VersionRef)],
+        requested: &[(String, VersionRef)],
     ) -> Result<(Vec<ReadValue>, u64), AccessError> {
         let view = self.read_as(freshness).await?;
         let rights = self.rights(&view.state, &context);
-        let mut found = Vec::new();
+        let mut resolved = Vec::new();
         let mut bytes = 0;
-        for (reference, version) in wanted {
+        for (reference, version) in requested {
             let secret = rights.find_secret(&view.state, Class::Secret, reference);
             let secret = secret.map_err(CallError::from)?;
             let version = secret.resolve(version).ok_or_else(|| {
@@ -94,16 +94,16 @@ impl Manager {
                 CallError::from(Refusal::NoVersion { kind: Class::Secret.into(), name, version })
             })?;
             bytes += version.sealed.value_len() + secret.name.as_str().len();
-            if bytes > PAGE_BYTES_MAX / 2 && !found.is_empty() {
+            if bytes > PAGE_BYTES_MAX / 2 && !resolved.is_empty() {
                 break;
             }
-            found.push((secret, version));
+            resolved.push((secret, version));
         }
-        let mut named = BTreeSet::new();
-        let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
-        let versions: Vec<_> = versions.filter(|version| named.insert(*version)).collect();
+        let mut unique = BTreeSet::new();
+        let versions = resolved.iter().map(|(secret, version)| (secret.id, version.number));
+        let versions: Vec<_> = versions.filter(|version| unique.insert(*version)).collect();
         let index = self.record_read(context, &view.state, &rights, versions).await?;
-        let opened = found.into_iter().map(|(secret, version)| {
+        let opened = resolved.into_iter().map(|(secret, version)| {
             let value = self.open_version(Class::Secret, secret.id, version)?;
             Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })
         });
@@ -121,16 +121,16 @@ impl Manager {
         &self,
         context: RequestContext,
         session: KeyDigest,
-        by: Fingerprint,
+        fingerprint: Fingerprint,
         code: Option<&TokenSecret>,
     ) -> Result<u64, CallError> {
         let code = code.map(|code| self.code_digest(code));
         let view = self.read().await?;
-        let step = PolicyChange::Login { session, by, code };
+        let change = PolicyChange::Login { session, by: fingerprint, code };
         let policy = view.state.policy();
-        let identity = policy.identity_for_ssh_key(by, code, self.now()).map_err(Refusal::from)?;
+        let identity = policy.identity_for_ssh_key(fingerprint, code, self.now()).map_err(Refusal::from)?;
         self.count(RateLimitKind::Logins, LimitKey::Identity(identity.id))?;
-        self.propose_login(context, policy, step).await
+        self.propose_login(context, policy, change).await
     }
 
     /// Charges the caller for one guess before a value is compared with a secret's current version.
@@ -154,14 +154,14 @@ impl Manager {
     ) -> Vec<(RateLimitKind, u64)> {
         let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
         let is_program = rights.session().is_some_and(|session| is_program(&session.key));
-        let all = [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
-        let left =
-            |key| all.map(|what| (what, self.rate_limits.left(what, key, self.now().secs())));
-        limit_key(context, rights).into_iter().flat_map(left).collect()
+        let kinds = [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
+        let remaining =
+            |key| kinds.map(|kind| (kind, self.rate_limits.left(kind, key, self.now().secs())));
+        limit_key(context, rights).into_iter().flat_map(remaining).collect()
     }
 
-    pub(super) fn count(&self, what: RateLimitKind, key: LimitKey) -> Result<(), CallError> {
-        Ok(self.rate_limits.take(what, key, self.now().secs()).map_err(Refusal::from)?)
+    pub(super) fn count(&self, kind: RateLimitKind, key: LimitKey) -> Result<(), CallError> {
+        Ok(self.rate_limits.take(kind, key, self.now().secs()).map_err(Refusal::from)?)
     }
 
     /// Returns the API root certificate, creating it on first use.
@@ -188,10 +188,10 @@ impl Manager {
         let certificate = issuing(self.wall_time())
             .api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
         let value = Plaintext::new(document.expose().to_vec());
-        let place = Cluster::seal_context(cluster, Kind::ApiRootKey);
+        let seal_context = Cluster::seal_context(cluster, Kind::ApiRootKey);
         for _ in 0..SEAL_ATTEMPTS {
             let in_use = self.consensus.view().state.key_in_use();
-            let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
+            let key = seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &value);
             let action = Action::Cluster(ClusterAction::SetApiRoot(
                 ApiRoot {
                     certificate: certificate.clone(),

@@ -129,7 +129,7 @@ pub(super) fn issue(
     root_key: &[u8],
     node: NodeId,
     role: Role,
-    public: &PublicKey,
+    public_key: &PublicKey,
     now: Timestamp,
 ) -> Result<Issued, IssueError> {
     let random = entropy::source();
@@ -142,8 +142,8 @@ pub(super) fn issue(
         lifetime_secs: certificate_lifetime_secs(cluster),
         serial: entropy::random(),
     };
-    let certificate = issue_leaf(&plan, public, cluster.signer().certificate, &key)?;
-    issued(cluster, certificate, role, public)
+    let certificate = issue_leaf(&plan, public_key, cluster.signer().certificate, &key)?;
+    issued(cluster, certificate, role, public_key)
 }
 
 /// Builds the chain that is sent to the node and stored in its record. It consists of the node's
@@ -153,11 +153,11 @@ fn issued(
     cluster: &Cluster,
     mut certificate: String,
     role: Role,
-    public: &PublicKey,
+    public_key: &PublicKey,
 ) -> Result<Issued, IssueError> {
     let der = pem_to_der(&certificate)?;
     let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
-    let pin = KeyPin(*public.digest().bytes());
+    let pin = KeyPin(*public_key.digest().bytes());
     cluster.links().into_iter().for_each(|link| certificate.push_str(link));
     let expiry_secs = claim.not_after_secs;
     let issuer = cluster.signer().generation;
@@ -171,20 +171,20 @@ fn is_manager_chain(chain: &str) -> Result<bool, IssueError> {
     Ok(claim.role == coffer_pki::leaf::Role::Manager)
 }
 
-/// Like `issue`, but uses an external CA. `own` is `None` if this node has no certificate yet.
+/// Like `issue`, but uses an external CA. `tls` is `None` if this node has no certificate yet.
 pub(super) async fn issue_externally(
     cluster: &Cluster,
-    own: Option<&Tls>,
+    tls: Option<&Tls>,
     node: NodeId,
     role: Role,
     request: &[u8],
-    public: &PublicKey,
+    public_key: &PublicKey,
 ) -> Result<Issued, AdmitError> {
     let cluster_id = cluster.id.as_str();
     let node = node.as_str();
-    let wanted = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
-    let certificate = external_ca::sign(&cluster.signer(), own, &wanted, request, public).await?;
-    Ok(issued(cluster, certificate, role, public)?)
+    let identity = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
+    let certificate = external_ca::sign(&cluster.signer(), tls, &identity, request, public_key).await?;
+    Ok(issued(cluster, certificate, role, public_key)?)
 }
 
 impl Manager {
@@ -192,22 +192,22 @@ impl Manager {
     /// with the same key returns the same node.
     pub async fn admit(&self, applicant: Applicant<'_>) -> Result<NodeId, AdmitError> {
         let Applicant { request, token, availability, level } = applicant;
-        let public = csr::read(request)?;
+        let public_key = csr::read(request)?;
         let view = self.settled().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
-        let JoinGrant { role, token: further, returning } =
+        let JoinGrant { role, token: token_id, returning } =
             self.verify_join_token(&view, cluster, token)?;
         if role == Role::Manager && level.is_none() {
             // A Docker Engine cannot be a manager. Reject it before a certificate is issued or a
             // record is created.
             return Err(AdmitError::Engine);
         }
-        let pin = KeyPin(*public.digest().bytes());
-        if let Some(known) = view.state.node_with_key(pin) {
-            let is_same = (known.role, known.token) == (role, further);
-            return if is_same { Ok(known.id) } else { Err(AdmitError::KeyTaken) };
+        let pin = KeyPin(*public_key.digest().bytes());
+        if let Some(existing) = view.state.node_with_key(pin) {
+            let is_same = (existing.role, existing.token) == (role, token_id);
+            return if is_same { Ok(existing.id) } else { Err(AdmitError::KeyTaken) };
         }
-        if let Some(token) = further.and_then(|id| view.state.tokens().get(id)) {
+        if let Some(token) = token_id.and_then(|id| view.state.tokens().get(id)) {
             // Reject an unusable token early, to keep the request out of the Raft log. The
             // authoritative check happens when the entry is applied, using the entry's timestamp.
             let status = token.status(view.state.clock());
@@ -219,7 +219,7 @@ impl Manager {
             view.state.check_node_limit(role).map_err(CallError::from)?;
         }
         let id = returning.unwrap_or_else(|| NodeId::from_entropy(entropy::random()));
-        let issued = self.issue(cluster, id, role, request, &public).await?;
+        let issued = self.issue(cluster, id, role, request, &public_key).await?;
         let meta = Meta {
             version_index: 0,
             created_at: Timestamp::default(),
@@ -241,7 +241,7 @@ impl Manager {
             pins: vec![issued.pin],
             certificate: issued.certificate,
             certificate_expiry_secs: issued.expiry_secs,
-            token: further,
+            token: token_id,
             machine: Machine::default(),
             confirmed: None,
             engine: level.is_none().then(|| Engine { request: request.to_vec() }),
@@ -260,7 +260,7 @@ impl Manager {
         };
         // If a concurrent call with the same key won, use the node that it created.
         let id = admitted.objects.first().map_or(id, |id| NodeId::from(*id));
-        tracing::info!(node = %id, ?role, token = further.map(tracing::field::display), "a node joined");
+        tracing::info!(node = %id, ?role, token = token_id.map(tracing::field::display), "a node joined");
         Ok(id)
     }
 
@@ -269,54 +269,54 @@ impl Manager {
     pub async fn renew_expired(
         &self,
         id: NodeId,
-        proven: KeyPin,
+        proven_key: KeyPin,
         request: &[u8],
     ) -> Result<NodeId, AdmitError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
         may_reenroll(node, cluster.roots.resumed_at_secs, self.now().secs())?;
-        let is_let_in = self.now().secs() <= node.trust.rejoin_deadline_secs;
-        if node.role == Role::Worker && !is_let_in && is_manager_chain(&node.certificate)? {
+        let may_rejoin = self.now().secs() <= node.trust.rejoin_deadline_secs;
+        if node.role == Role::Worker && !may_rejoin && is_manager_chain(&node.certificate)? {
             return Err(AdmitError::WasManager(id));
         }
-        let id = self.renew(id, proven, request).await?;
+        let id = self.renew(id, proven_key, request).await?;
         tracing::info!(node = %id, "renewed an expired node certificate");
         Ok(id)
     }
 
-    /// Issues a certificate for a node's new key, with the role in the node's record. `proven` is
+    /// Issues a certificate for a node's new key, with the role in the node's record. `proven_key` is
     /// the key that the node authenticated with. Afterward, the node may use either of the two
     /// keys.
     pub async fn renew(
         &self,
         id: NodeId,
-        proven: KeyPin,
+        proven_key: KeyPin,
         request: &[u8],
     ) -> Result<NodeId, AdmitError> {
-        let public = csr::read(request)?;
+        let public_key = csr::read(request)?;
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
         // Check the key first. Anyone with the root key can forge a certificate for any node, and
         // must not be able to use up that node's renewal allowance.
-        if !node.accepts_key(proven) {
+        if !node.accepts_key(proven_key) {
             return Err(CallError::from(Refusal::KeyRetired { id }).into());
         }
         if !self.renewals.lock().may(id, self.now().secs()) {
             return Err(AdmitError::TooOften);
         }
-        let pin = KeyPin(*public.digest().bytes());
+        let pin = KeyPin(*public_key.digest().bytes());
         match view.state.node_with_key(pin) {
             Some(other) if other.id != id => return Err(AdmitError::KeyTaken),
             _ => {}
         }
-        let mut issued = self.issue(cluster, id, node.role, request, &public).await?;
+        let mut issued = self.issue(cluster, id, node.role, request, &public_key).await?;
         if node.engine.is_some() {
             issued.request = request.to_vec();
         }
         self.renewals.lock().count(id, self.now().secs());
-        self.act(Action::Node(NodeAction::Renew(id, issued, Some(proven)))).await?;
+        self.act(Action::Node(NodeAction::Renew(id, issued, Some(proven_key)))).await?;
         Ok(id)
     }
 
@@ -387,12 +387,12 @@ impl Manager {
         let is_worker = token.secret.equals(worker.expose());
         let is_manager = token.secret.equals(manager.expose());
         let digest = TokenDigest(token.secret.digest(cluster.id.as_str()));
-        let further = view.state.tokens().with_digest(&digest);
+        let stored = view.state.tokens().with_digest(&digest);
         if token.root != RootDigest::of(&cluster.root_certificate) {
             return Err(AdmitError::Token);
         }
         let default_grant = |role| Ok(JoinGrant { role, token: None, returning: None });
-        match (is_manager, is_worker, further) {
+        match (is_manager, is_worker, stored) {
             (true, ..) => default_grant(Role::Manager),
             (false, true, _) => default_grant(Role::Worker),
             (false, false, None) => Err(AdmitError::Token),
@@ -416,14 +416,14 @@ impl Manager {
         node: NodeId,
         role: Role,
         request: &[u8],
-        public: &PublicKey,
+        public_key: &PublicKey,
     ) -> Result<Issued, AdmitError> {
         if !cluster.signer().external.is_empty() {
-            let own = Some(self.tls.as_ref());
-            return issue_externally(cluster, own, node, role, request, public).await;
+            let tls = Some(self.tls.as_ref());
+            return issue_externally(cluster, tls, node, role, request, public_key).await;
         }
         let root_key = self.open_root(cluster, cluster.signer().generation)?;
-        Ok(issue(cluster, root_key.expose(), node, role, public, self.wall_time())?)
+        Ok(issue(cluster, root_key.expose(), node, role, public_key, self.wall_time())?)
     }
 }
 

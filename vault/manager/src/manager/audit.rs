@@ -34,14 +34,14 @@ pub fn open(
     log_key: &LogKey,
     settings: Settings,
 ) -> Result<Audit, ManagerError> {
-    let folder =
+    let dir =
         cluster.folder(AUDIT).map_err(|source| ManagerError::Io { file: AUDIT, source })?;
-    let place = LogLocation {
-        folder,
+    let location = LogLocation {
+        folder: dir,
         mark: MarkFile { folder: Arc::clone(cluster), name: AUDIT_MARK.to_owned() },
     };
     let key = LogKey { context: [&log_key.context, AUDIT.as_bytes()].concat(), ..log_key.clone() };
-    Audit::open(place, &key, settings, |fault| fail_stop::after_disk_fault(fault))
+    Audit::open(location, &key, settings, |fault| fail_stop::after_disk_fault(fault))
         .map_err(ManagerError::Audit)
 }
 
@@ -70,14 +70,14 @@ impl Manager {
     pub fn check_audit(
         &self,
         numbers: &[u64],
-        is_wanted: &dyn Fn() -> bool,
+        should_continue: &dyn Fn() -> bool,
     ) -> io::Result<Vec<Report>> {
         self.audit.sync()?;
         for (log, chain) in
             Log::ALL.into_iter().filter_map(|log| Some((log, self.audit.chain(log)?)))
         {
             chain
-                .verify(is_wanted)
+                .verify(should_continue)
                 .map_err(|error| io::Error::other(format!("{}: {error}", log.name())))?;
         }
         reports(&self.audit, numbers)
@@ -87,13 +87,13 @@ impl Manager {
     /// there is no audit log.
     pub(crate) async fn audit_reports(
         &self,
-        known: Option<&PublishedHeads>,
+        heads: Option<&PublishedHeads>,
     ) -> io::Result<Option<[Report; 3]>> {
-        let numbers = known.map_or([0; 3], |known| known.chains.map(|chain| chain.head.number));
+        let numbers = heads.map_or([0; 3], |heads| heads.chains.map(|chain| chain.head.number));
         let audit = self.audit.clone();
-        let read =
+        let task =
             simulation::blocking(move || audit.sync().and_then(|()| reports(&audit, &numbers)));
-        Ok(read.await??.try_into().ok())
+        Ok(task.await??.try_into().ok())
     }
 
     /// Publishes the heads of the audit chains and sends a checkpoint to the audit sinks. Does
@@ -101,10 +101,10 @@ impl Manager {
     pub async fn publish_audit(&self) -> Result<(), PublishError> {
         let node = self.node_id();
         let keep_secs = self.audit.keep_secs();
-        let known = published(&self.read().await?.state, node);
-        let Some(reports) = self.audit_reports(known.as_ref()).await? else { return Ok(()) };
+        let heads = published(&self.read().await?.state, node);
+        let Some(reports) = self.audit_reports(heads.as_ref()).await? else { return Ok(()) };
         let chains = reports.map(|report| report.chain);
-        if known.is_some_and(|known| (known.chains, known.keep_secs) == (chains, keep_secs)) {
+        if heads.is_some_and(|heads| (heads.chains, heads.keep_secs) == (chains, keep_secs)) {
             return Ok(());
         }
         self.act(Action::Audit(AuditChange::Publish {
@@ -123,7 +123,7 @@ impl Manager {
 
     /// Returns the key that signs checkpoints, creating it on first use.
     pub async fn audit_key(&self) -> Result<Plaintext, AccessError> {
-        let place = Cluster::seal_context(self.membership.cluster, Kind::AuditKey);
+        let seal_context = Cluster::seal_context(self.membership.cluster, Kind::AuditKey);
         for _ in 0..SEAL_ATTEMPTS {
             let view = self.read().await?;
             if let Some(cluster) =
@@ -135,7 +135,7 @@ impl Manager {
             entropy::fill(&mut seed);
             let seed = Plaintext::new(seed);
             let in_use = view.state.key_in_use();
-            let sealed = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &seed);
+            let sealed = seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &seed);
             match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
                 Err(error) => return Err(error.into()),
@@ -157,8 +157,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn heads_are_published_only_when_they_change() {
-        let folder = coffer_testkit::folder();
-        let space = Space::watch(folder.path().to_owned()).unwrap();
+        let dir = coffer_testkit::folder();
+        let space = Space::watch(dir.path().to_owned()).unwrap();
         let audit = Settings::default();
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
         let limits = Limits {
@@ -175,7 +175,7 @@ mod tests {
             addr: "127.0.0.1:1".into(),
             ..ClusterInitOptions::default()
         };
-        let manager = init_cluster(folder.path(), options, limits).await.unwrap();
+        let manager = init_cluster(dir.path(), options, limits).await.unwrap();
         let publish = async || {
             manager.publish_audit().await.unwrap();
             manager.read().await.unwrap().state.index()

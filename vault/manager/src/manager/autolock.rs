@@ -62,8 +62,8 @@ pub struct LockProgress {
 
 /// Generates an unlock key.
 pub(super) fn unlock_key() -> UnlockKey {
-    let drawn = zeroize::Zeroizing::new(entropy::random());
-    UnlockKey::new(&drawn)
+    let bytes = zeroize::Zeroizing::new(entropy::random());
+    UnlockKey::new(&bytes)
 }
 
 impl Manager {
@@ -117,7 +117,7 @@ impl Manager {
         version: u32,
     ) -> Result<(), LockingError> {
         let cluster = self.cluster_as(Freshness::Newest).await?;
-        let Some(pending) = self.pending_of(&cluster)?.filter(|one| one.version == version) else {
+        let Some(pending) = self.pending_of(&cluster)?.filter(|key| key.version == version) else {
             let is_active = cluster.active_lock_version() == Some(version);
             return if is_active { Ok(()) } else { Err(LockingError::Superseded) };
         };
@@ -137,8 +137,8 @@ impl Manager {
 
     /// Decrypts the active unlock key. Returns `None` if autolock is off.
     pub fn lock_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
-        let open = |version| parse_key(&self.open_own(cluster, Kind::UnlockKey)?, version);
-        cluster.active_lock_version().map(open).transpose()
+        let decrypt = |version| parse_key(&self.open_own(cluster, Kind::UnlockKey)?, version);
+        cluster.active_lock_version().map(decrypt).transpose()
     }
 
     /// Waits until every manager's disk is locked under the active key, or is unlocked if autolock
@@ -150,21 +150,21 @@ impl Manager {
         if !self.locking.wait_for_version(version).await {
             return Err(LockingError::DiskTimeout);
         }
-        let name = |id: String| {
+        let hostname = |id: String| {
             let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
             node.map_or(id, |node| node.hostname.clone())
         };
         let mut unconfirmed = Vec::new();
         let mut unenrolled = Vec::new();
-        for (id, heard) in self.wait_for_others(version, deadline).await {
-            if !has_reached(&heard, version) {
-                unconfirmed.push(name(id));
-            } else if matches!(heard, PeerReport::Report(report) if report.has_unlock_trouble) {
-                unenrolled.push(name(id));
+        for (id, peer_report) in self.wait_for_others(version, deadline).await {
+            if !has_reached(&peer_report, version) {
+                unconfirmed.push(hostname(id));
+            } else if matches!(peer_report, PeerReport::Report(report) if report.has_unlock_trouble) {
+                unenrolled.push(hostname(id));
             }
         }
         if self.locking.enrollment.trouble().is_some() {
-            unenrolled.push(name(self.node_id().to_string()));
+            unenrolled.push(hostname(self.node_id().to_string()));
         }
         Ok(LockProgress { unconfirmed, unenrolled })
     }
@@ -173,14 +173,14 @@ impl Manager {
     async fn wait_for_others(&self, version: u32, deadline: Instant) -> PeerReports {
         let mut last_response = Instant::now();
         loop {
-            let all = reports::ask_all(self).await;
-            let behind: Vec<_> = all.values().filter(|one| !has_reached(one, version)).collect();
-            if behind.iter().any(|heard| matches!(heard, PeerReport::Report(_))) {
+            let reports = reports::ask_all(self).await;
+            let lagging: Vec<_> = reports.values().filter(|report| !has_reached(report, version)).collect();
+            if lagging.iter().any(|peer_report| matches!(peer_report, PeerReport::Report(_))) {
                 last_response = Instant::now();
             }
             let deadline = deadline.min(last_response + LOCK_SILENCE_TIMEOUT);
-            if behind.is_empty() || Instant::now() >= deadline {
-                return all;
+            if lagging.is_empty() || Instant::now() >= deadline {
+                return reports;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -234,11 +234,11 @@ impl Manager {
     }
 }
 
-fn has_reached(heard: &PeerReport, version: u32) -> bool {
-    matches!(heard, PeerReport::Report(report) if report.lock_version >= version)
+fn has_reached(peer_report: &PeerReport, version: u32) -> bool {
+    matches!(peer_report, PeerReport::Report(report) if report.lock_version >= version)
 }
 
-fn parse_key(opened: &Plaintext, version: u32) -> Result<Locked, ValueError> {
-    let bytes = opened.expose().try_into().map_err(|_| OpenError)?;
+fn parse_key(plaintext: &Plaintext, version: u32) -> Result<Locked, ValueError> {
+    let bytes = plaintext.expose().try_into().map_err(|_| OpenError)?;
     Ok(Locked { key: UnlockKey::new(bytes), version })
 }

@@ -93,11 +93,11 @@ impl ApiPort {
 }
 
 /// Moves or adds an item to the back of the queue, evicting the oldest if the queue is full.
-fn keep<T>(all: &mut VecDeque<T>, one: T, max: usize, is_same: impl Fn(&T) -> bool) {
-    all.retain(|known| !is_same(known));
-    all.push_back(one);
-    if all.len() > max {
-        all.pop_front();
+fn keep<T>(queue: &mut VecDeque<T>, newest: T, max: usize, is_same: impl Fn(&T) -> bool) {
+    queue.retain(|existing| !is_same(existing));
+    queue.push_back(newest);
+    if queue.len() > max {
+        queue.pop_front();
     }
 }
 
@@ -128,7 +128,7 @@ impl Clients {
 
     /// Records this manager's new server key.
     pub fn record_own_key(&self, key: KeyDigest) {
-        keep(&mut self.0.lock().own, key, SERVER_KEYS_MAX, |known| *known == key);
+        keep(&mut self.0.lock().own, key, SERVER_KEYS_MAX, |existing| *existing == key);
     }
 
     /// Returns this manager's current and past server keys, which are sent to the other managers.
@@ -138,50 +138,50 @@ impl Clients {
 
     /// Records the server keys reported by another manager.
     pub fn record_peer_keys(&self, served: &[Vec<u8>]) {
-        let mut known = self.0.lock();
+        let mut state = self.0.lock();
         for key in served.iter().take(SERVER_KEYS_MAX) {
             if let Ok(key) = <[u8; KEY_DIGEST_BYTES]>::try_from(key.as_slice()) {
                 let key = KeyDigest::from_bytes(key);
-                keep(&mut known.others, key, SERVER_KEYS_MAX, |known| *known == key);
+                keep(&mut state.others, key, SERVER_KEYS_MAX, |existing| *existing == key);
             }
         }
     }
 
     /// Returns whether this is any manager's server key.
     pub fn is_server_key(&self, key: &KeyDigest) -> bool {
-        let known = self.0.lock();
-        known.own.contains(key) || known.others.contains(key)
+        let state = self.0.lock();
+        state.own.contains(key) || state.others.contains(key)
     }
 
     /// Records a client whose certificate does not specify an extended key usage.
     pub fn record_without_purpose(&self, holder: &Holder) {
-        let one = (holder.clone(), Instant::now());
-        let is_same = |known: &(Holder, Instant)| known.0 == *holder;
-        keep(&mut self.0.lock().without_purpose, one, WITHOUT_PURPOSE_MAX, is_same);
+        let client = (holder.clone(), Instant::now());
+        let is_same = |existing: &(Holder, Instant)| existing.0 == *holder;
+        keep(&mut self.0.lock().without_purpose, client, WITHOUT_PURPOSE_MAX, is_same);
     }
 
     /// Records the current problem with the TLS files, if any, and returns whether it changed.
-    pub fn set_tls_problem(&self, trouble: Option<String>) -> bool {
-        let mut known = self.0.lock();
-        let is_news = known.trouble != trouble;
-        known.trouble = trouble;
-        is_news
+    pub fn set_tls_problem(&self, problem: Option<String>) -> bool {
+        let mut state = self.0.lock();
+        let has_changed = state.trouble != problem;
+        state.trouble = problem;
+        has_changed
     }
 
     /// Returns the data for `coffer status` warnings.
     pub fn facts(&self) -> ApiFacts {
-        let known = self.0.lock();
-        let lately =
-            known.without_purpose.iter().rev().filter(|(_, at)| at.elapsed() < WARNING_DURATION);
-        let shown = |(holder, _): &(Holder, Instant)| {
+        let state = self.0.lock();
+        let recent =
+            state.without_purpose.iter().rev().filter(|(_, time)| time.elapsed() < WARNING_DURATION);
+        let describe = |(holder, _): &(Holder, Instant)| {
             format!("{} (serial number {})", holder.name(), holder.serial_text()).trim().to_owned()
         };
         ApiFacts {
-            without_purpose: lately.map(shown).collect(),
-            trouble: known.trouble.clone(),
-            listen_problem: known.status.listen_problem.clone(),
-            discovery_problem: known.status.discovery_problem(),
-            pair_problem: known.status.pair_problem.clone(),
+            without_purpose: recent.map(describe).collect(),
+            trouble: state.trouble.clone(),
+            listen_problem: state.status.listen_problem.clone(),
+            discovery_problem: state.status.discovery_problem(),
+            pair_problem: state.status.pair_problem.clone(),
         }
     }
 }
@@ -196,21 +196,21 @@ mod tests {
 
     #[test]
     fn own_and_peer_server_keys_are_recognized() {
-        let one = Clients::default();
-        let other = Clients::default();
-        one.record_own_key(key(1));
-        one.record_own_key(key(2));
-        other.record_own_key(key(3));
-        other.record_peer_keys(&one.served_keys());
-        other.record_peer_keys(&[vec![4; 7]]);
-        assert!([1, 2, 3].into_iter().all(|n| other.is_server_key(&key(n))));
+        let first = Clients::default();
+        let second = Clients::default();
+        first.record_own_key(key(1));
+        first.record_own_key(key(2));
+        second.record_own_key(key(3));
+        second.record_peer_keys(&first.served_keys());
+        second.record_peer_keys(&[vec![4; 7]]);
+        assert!([1, 2, 3].into_iter().all(|n| second.is_server_key(&key(n))));
         // Peers' keys are not forwarded, so a key that is no longer in use is eventually evicted.
-        assert_eq!(other.served_keys(), [key(3).bytes().to_vec()]);
+        assert_eq!(second.served_keys(), [key(3).bytes().to_vec()]);
         for n in 10..=u8::MAX {
-            other.record_peer_keys(&[key(1).bytes().to_vec(), key(n).bytes().to_vec()]);
+            second.record_peer_keys(&[key(1).bytes().to_vec(), key(n).bytes().to_vec()]);
         }
-        assert!(other.is_server_key(&key(1)) && !other.is_server_key(&key(2)));
-        assert_eq!(other.0.lock().others.len(), SERVER_KEYS_MAX);
+        assert!(second.is_server_key(&key(1)) && !second.is_server_key(&key(2)));
+        assert_eq!(second.0.lock().others.len(), SERVER_KEYS_MAX);
     }
 
     #[test]

@@ -25,21 +25,21 @@ impl Manager {
         flags: u64,
         cas: Option<u64>,
     ) -> Result<bool, CallError> {
-        let need = RequiredRight::new(Verb::Write, Kind::Config, name.shared());
-        let authorize = || self.rights_now(context.actor.as_ref()).require(&need);
+        let required = RequiredRight::new(Verb::Write, Kind::Config, name.shared());
+        let authorize = || self.rights_now(context.actor.as_ref()).require(&required);
         // Authorize first, so that a caller cannot occupy the queue of another team's key.
         if authorize().is_err() {
             Box::pin(self.catch_up()).await?;
             authorize().map_err(Refusal::from)?;
         }
         let queue = self.key_queues.of(name.folded(), Mutex::default);
-        let _turn = queue.lock().await;
+        let _guard = queue.lock().await;
         for attempt in (0_u32..).take(PREPARE_ATTEMPTS) {
             // A follower lags behind the leader, whose writes could keep taking the next version
             // number. Each retry therefore skips further ahead.
             let put = KeyPut { flags, cas, ..self.seal_key(name, value, attempt.pow(2))? };
             match self.change_consul_keys(context.clone(), KeyAction::Put(Box::new(put))).await {
-                Err(CallError::Refused(late)) if late.needs_reseal() => {}
+                Err(CallError::Refused(refusal)) if refusal.needs_reseal() => {}
                 other => return other,
             }
             Box::pin(self.catch_up()).await?;
@@ -72,10 +72,10 @@ impl Manager {
         value: &Plaintext,
         skipped_numbers: u32,
     ) -> Result<KeyPut, CallError> {
-        let (known, in_use) = self.consensus.with_state(|state| {
+        let (existing, in_use) = self.consensus.with_state(|state| {
             (state.configs().by_name(&name.folded()).cloned(), state.key_in_use())
         });
-        let (id, number, same_as) = match known {
+        let (id, number, same_as) = match existing {
             Some(config) => {
                 let is_same = self.open_config(&config)?.expose() == value.expose();
                 let number = config.next.saturating_add(skipped_numbers);

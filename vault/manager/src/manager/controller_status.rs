@@ -29,19 +29,19 @@ impl Controllers {
     /// Records a successful step. `next` is the delay until the next one, if it is scheduled.
     pub(crate) fn succeeded(&self, name: &'static str, next: Option<Duration>) {
         let now = clock::now();
-        let mut all = self.0.lock();
-        let one = all.entry(name).or_default();
-        (one.succeeded_at, one.failures) = (Some(now), 0);
-        one.next_at = next.map(|pause| after(now, pause));
+        let mut statuses = self.0.lock();
+        let status = statuses.entry(name).or_default();
+        (status.succeeded_at, status.failures) = (Some(now), 0);
+        status.next_at = next.map(|pause| after(now, pause));
     }
 
-    /// Records a failed step that will be retried after `again`.
-    pub fn failed(&self, name: &'static str, why: String, again: Duration) {
+    /// Records a failed step that will be retried after `retry_delay`.
+    pub fn failed(&self, name: &'static str, reason: String, retry_delay: Duration) {
         let now = clock::now();
-        let mut all = self.0.lock();
-        let one = all.entry(name).or_default();
-        (one.failed, one.failures) = (Some((now, why)), one.failures.saturating_add(1));
-        one.next_at = Some(after(now, again));
+        let mut statuses = self.0.lock();
+        let status = statuses.entry(name).or_default();
+        (status.failed, status.failures) = (Some((now, reason)), status.failures.saturating_add(1));
+        status.next_at = Some(after(now, retry_delay));
     }
 
     pub fn all(&self) -> BTreeMap<&'static str, ControllerStatus> {

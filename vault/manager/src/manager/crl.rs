@@ -34,11 +34,11 @@ impl Manager {
         let key = SigningKey::parse(root_key.expose(), &random)?;
         let now_secs = self.wall_time().secs();
         let revoked = view.state.issued().revoked();
-        let taken: Vec<_> = revoked
+        let entries: Vec<_> = revoked
             .map(|(serial, revoked)| CrlEntry { serial, at_secs: revoked.at_secs.min(now_secs) })
             .collect();
         let number = view.state.index();
-        let plan = CrlPlan { now_secs, number, revoked: &taken };
+        let plan = CrlPlan { now_secs, number, revoked: &entries };
         Ok(issue_crl(&plan, &cluster.root_certificate, &key)?)
     }
 }

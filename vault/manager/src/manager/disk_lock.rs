@@ -89,14 +89,14 @@ pub struct DiskLock {
 
 impl DiskLock {
     pub fn new(
-        folder: &Arc<dyn Folder>,
+        dir: &Arc<dyn Folder>,
         disk_key: &Arc<DiskKey>,
         command: Option<Arc<UnlockCommand>>,
     ) -> Self {
         Self {
-            folder: Arc::clone(folder),
+            folder: Arc::clone(dir),
             disk_key: Arc::clone(disk_key),
-            enrollment: Enrollment::new(command, Arc::clone(folder), Arc::clone(disk_key)),
+            enrollment: Enrollment::new(command, Arc::clone(dir), Arc::clone(disk_key)),
             followed: watch::Sender::new(0),
             has_renewed: AtomicBool::new(false),
             renewing: Mutex::new(None),
@@ -139,18 +139,18 @@ impl DiskLock {
 
     /// Signs the node's next key with its current key and stores the signature, so that nodes that
     /// are offline now can verify the change later. Call this before the new key is used.
-    pub(crate) fn roll_over(&self, own: Membership, next: &Credentials) -> Result<(), RenewError> {
+    pub(crate) fn roll_over(&self, membership: Membership, next: &Credentials) -> Result<(), RenewError> {
         let in_use = self.read_identity()?;
-        Ok(rollovers::append(self.folder.as_ref(), own, &in_use.key, &next.key)?)
+        Ok(rollovers::append(self.folder.as_ref(), membership, &in_use.key, &next.key)?)
     }
 
     /// Reads the list of managers that this one received when it joined.
     pub fn read_managers(&self, context: &[u8]) -> Vec<ListedManager> {
-        let read = |file: Vec<u8>| {
+        let parse = |file: Vec<u8>| {
             with_any(&self.disk_key, |key| managers::parse(key, context, &file)).ok()
         };
-        let known = self.folder.read(managers::NAME).ok().and_then(read);
-        known.map_or_else(Vec::new, |known| known.managers)
+        let trusted = self.folder.read(managers::NAME).ok().and_then(parse);
+        trusted.map_or_else(Vec::new, |trusted| trusted.managers)
     }
 
     /// Reads the node's certificate and key. The caller must hold `renewing`.
@@ -183,7 +183,7 @@ pub async fn sync_disk_lock(manager: Arc<Manager>) {
 async fn keep_following(manager: &Arc<Manager>) {
     let mut views = manager.consensus().views();
     loop {
-        let seen = match Box::pin(follow(manager)).await {
+        let version = match Box::pin(follow(manager)).await {
             Ok(version) => version,
             Err(
                 FollowError::Stopped | FollowError::Call(CallError::Propose(ProposeError::Stopped)),
@@ -194,8 +194,8 @@ async fn keep_following(manager: &Arc<Manager>) {
                 continue;
             }
         };
-        manager.locking().followed.send_replace(seen);
-        if views.wait_for(|view| view.state.lock_version() != seen).await.is_err() {
+        manager.locking().followed.send_replace(version);
+        if views.wait_for(|view| view.state.lock_version() != version).await.is_err() {
             return;
         }
     }
@@ -211,19 +211,19 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let DiskLock { disk_key, enrollment, .. } = manager.locking();
     let deadline = Instant::now() + ENROLLMENT_TIMEOUT;
     match manager.lock_of(cluster)?.map(Arc::new) {
-        Some(wanted) if !disk_key.is_locked() => {
+        Some(active) if !disk_key.is_locked() => {
             // Wait only briefly, because the disk must be locked before the new data key arrives.
-            enrollment.prepare(&wanted);
+            enrollment.prepare(&active);
             wait_for_enrollment(manager, version, Instant::now() + KEY_AFTER_LOCK_DELAY / 4)
                 .await?;
-            let _alone = manager.locking().renewing.lock().await;
-            in_background(manager, move |manager| lock(manager, &wanted)).await?;
+            let _guard = manager.locking().renewing.lock().await;
+            in_background(manager, move |manager| lock(manager, &active)).await?;
             tracing::info!("autolock is on: this manager's disk is locked");
         }
-        Some(wanted) if !disk_key.is_locked_under(&wanted.key) => {
-            enrollment.prepare(&wanted);
+        Some(active) if !disk_key.is_locked_under(&active.key) => {
+            enrollment.prepare(&active);
             wait_for_enrollment(manager, version, deadline).await?;
-            in_background(manager, move |manager| relock(manager, &wanted)).await?;
+            in_background(manager, move |manager| relock(manager, &active)).await?;
             tracing::warn!(
                 "the unlock key was rotated: this manager's disk now requires the new key"
             );
@@ -255,11 +255,11 @@ async fn wait_for_enrollment(
     version: u32,
     deadline: Instant,
 ) -> Result<(), FollowError> {
-    let mut leads = manager.consensus().leads();
+    let mut leadership = manager.consensus().leads();
     tokio::select! {
         biased;
         () = manager.locking().enrollment.wait_for_attempt(version) => Ok(()),
-        () = consensus_stopped(&mut leads) => Err(FollowError::Stopped),
+        () = consensus_stopped(&mut leadership) => Err(FollowError::Stopped),
         () = sleep_until(deadline) => Ok(()),
     }
 }
@@ -270,15 +270,15 @@ async fn in_background(
     work: impl FnOnce(&Manager) -> Result<(), FollowError> + Send + 'static,
 ) -> Result<(), FollowError> {
     let manager = Arc::clone(manager);
-    let done = simulation::blocking(move || work(&manager)).await;
-    done.map_err(|_| FollowError::Stopped)?
+    let result = simulation::blocking(move || work(&manager)).await;
+    result.map_err(|_| FollowError::Stopped)?
 }
 
-fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
+fn lock(manager: &Manager, active: &Locked) -> Result<(), FollowError> {
     let locking = manager.locking();
-    let under = Some((&wanted.key, wanted.version));
+    let unlock_key = Some((&active.key, active.version));
     let fill = |bytes: &mut [u8]| entropy::fill(bytes);
-    let change = locking.disk_key.change(under, Some(&fill), &mut entropy::random::<24>)?;
+    let change = locking.disk_key.change(unlock_key, Some(&fill), &mut entropy::random::<24>)?;
     locking.change(change)?;
     locking.has_renewed.store(false, Ordering::Relaxed);
     manager.consensus().log_renewal().request();
@@ -299,10 +299,10 @@ fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     Ok(locking.write_identity(&credentials)?)
 }
 
-fn relock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
+fn relock(manager: &Manager, active: &Locked) -> Result<(), FollowError> {
     let locking = manager.locking();
-    let under = Some((&wanted.key, wanted.version));
-    let change = locking.disk_key.change(under, None, &mut entropy::random::<24>)?;
+    let unlock_key = Some((&active.key, active.version));
+    let change = locking.disk_key.change(unlock_key, None, &mut entropy::random::<24>)?;
     Ok(locking.change(change)?)
 }
 
@@ -320,7 +320,7 @@ async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
         return Ok(());
     }
     {
-        let _alone = locking.renewing.lock().await;
+        let _guard = locking.renewing.lock().await;
         in_background(manager, write_small_files).await?;
     }
     if !has_left_old_log(manager) {
@@ -335,11 +335,11 @@ async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
     in_background(manager, |manager| {
         let locking = manager.locking();
         let newest = locking.disk_key.newest();
-        let log = manager.consensus().oldest_disk_key().unwrap_or(newest);
-        let audit = manager.audit().oldest_disk_key().unwrap_or(newest);
-        let first = log.min(audit);
-        if first > locking.disk_key.first_kept() {
-            locking.change(locking.disk_key.without_before(first, &mut entropy::random::<24>)?)?;
+        let log_key = manager.consensus().oldest_disk_key().unwrap_or(newest);
+        let audit_key = manager.audit().oldest_disk_key().unwrap_or(newest);
+        let oldest = log_key.min(audit_key);
+        if oldest > locking.disk_key.first_kept() {
+            locking.change(locking.disk_key.without_before(oldest, &mut entropy::random::<24>)?)?;
         }
         Ok(())
     })

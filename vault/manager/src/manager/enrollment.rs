@@ -30,14 +30,14 @@ pub struct Enrollment {
 impl Enrollment {
     pub(super) fn new(
         command: Option<Arc<UnlockCommand>>,
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         disk_key: Arc<DiskKey>,
     ) -> Self {
         if let Some(command) = &command {
             // An earlier outcome may be about another cluster's key with the same version.
             command.latest.send_replace(None);
         }
-        Self { command, folder, disk_key, upcoming: watch::Sender::new(None) }
+        Self { command, folder: dir, disk_key, upcoming: watch::Sender::new(None) }
     }
 
     pub fn has_command(&self) -> bool {
@@ -69,7 +69,7 @@ impl Enrollment {
     pub(super) async fn wait_for_attempt(&self, version: u32) {
         let Some(command) = &self.command else { return };
         let mut latest = command.latest.subscribe();
-        latest.wait_for(|one| one.as_ref().is_some_and(|one| one.version == version)).await.ok();
+        latest.wait_for(|attempt| attempt.as_ref().is_some_and(|attempt| attempt.version == version)).await.ok();
     }
 
     /// Maintains the copies. Never returns.
@@ -81,10 +81,10 @@ impl Enrollment {
             // Read this before the disk's version, so that a concurrent change cannot hide the new
             // version from both.
             let upcoming = changes.borrow_and_update().as_ref().map(|key| key.version);
-            let wanted = upcoming.or_else(|| self.disk_key.unlock_version());
+            let version = upcoming.or_else(|| self.disk_key.unlock_version());
             // A slow command keeps running when the disk switches to the key that it is enrolling.
-            if wanted != enrolling_version {
-                (enrolling, enrolling_version) = (Box::pin(self.keep_enrolled()), wanted);
+            if version != enrolling_version {
+                (enrolling, enrolling_version) = (Box::pin(self.keep_enrolled()), version);
             }
             self.remove_unneeded(upcoming).await;
             tokio::select! {
@@ -105,9 +105,9 @@ impl Enrollment {
     /// expects that only the typed key opens this disk.
     async fn remove_unneeded(&self, upcoming: Option<u32>) {
         let needed = self.disk_key.unlock_version().into_iter().chain(upcoming);
-        let kept: Vec<u32> = needed.filter(|_| self.has_command()).collect();
-        let folder = Arc::clone(&self.folder);
-        let remove = move || unlock_copies::retain(folder.as_ref(), &kept);
+        let versions: Vec<u32> = needed.filter(|_| self.has_command()).collect();
+        let dir = Arc::clone(&self.folder);
+        let remove = move || unlock_copies::retain(dir.as_ref(), &versions);
         if let Err(error) = simulation::blocking_or_never(remove).await {
             tracing::warn!(%error, "cannot remove an obsolete cluster/unlock-key file");
         }
@@ -115,17 +115,17 @@ impl Enrollment {
 
     /// Enrolls the wanted key, and then keeps testing it. Never returns.
     async fn keep_enrolled(&self) {
-        let mut retry = Duration::ZERO;
+        let mut retry_delay = Duration::ZERO;
         while let Some(command) = &self.command
             && let Some(key) = self.wanted_key()
         {
             let failure = self.enroll(command, &key).await.err().map(|error| chain(&error));
-            retry = if failure.is_some() { UnlockCommand::backoff(retry) } else { Duration::ZERO };
+            retry_delay = if failure.is_some() { UnlockCommand::backoff(retry_delay) } else { Duration::ZERO };
             command.record(key.version, failure);
             // Between tests, the key is only in guarded memory.
             drop(key);
             let interval = command.test_interval;
-            sleep(if retry.is_zero() { interval } else { retry.min(interval) }).await;
+            sleep(if retry_delay.is_zero() { interval } else { retry_delay.min(interval) }).await;
         }
         pending::<()>().await;
     }

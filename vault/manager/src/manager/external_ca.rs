@@ -35,14 +35,14 @@ enum CaUrlError {
 }
 
 impl fmt::Display for ExternalError {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("the external CA did not issue a certificate")?;
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the external CA did not issue a certificate")?;
         for (url, error) in &self.0 {
-            write!(to, "; {url}: {error}")?;
+            write!(f, "; {url}: {error}")?;
             let mut cause = error.source();
-            while let Some(next) = cause {
-                write!(to, ": {next}")?;
-                cause = next.source();
+            while let Some(source) = cause {
+                write!(f, ": {source}")?;
+                cause = source.source();
             }
         }
         Ok(())
@@ -55,53 +55,53 @@ impl Error for ExternalError {}
 /// single PEM block.
 pub(super) async fn sign(
     signer: &Signer<'_>,
-    own: Option<&Tls>,
-    wanted: &RequestedIdentity<'_>,
+    node_tls: Option<&Tls>,
+    identity: &RequestedIdentity<'_>,
     request: &[u8],
     public: &PublicKey,
 ) -> Result<String, ExternalError> {
-    let take = |answer: &[u8], now_secs| {
-        external::parse_response(answer, wanted, public, signer.certificate, now_secs)
+    let parse = |response: &[u8], now_secs| {
+        external::parse_response(response, identity, public, signer.certificate, now_secs)
     };
-    try_urls(signer, own, &external::sign_request(wanted, request), take).await
+    try_urls(signer, node_tls, &external::sign_request(identity, request), parse).await
 }
 
 /// Asks the external CA to cross-sign another root. `body` is the request body.
 pub(super) async fn cross_sign(
     signer: &Signer<'_>,
-    own: &Tls,
+    node_tls: &Tls,
     body: &str,
     subject: &str,
 ) -> Result<String, ExternalError> {
-    let take = |answer: &[u8], now_secs| {
-        external::parse_cross_response(answer, subject, signer.certificate, now_secs)
+    let parse = |response: &[u8], now_secs| {
+        external::parse_cross_response(response, subject, signer.certificate, now_secs)
     };
-    try_urls(signer, Some(own), body, take).await
+    try_urls(signer, Some(node_tls), body, parse).await
 }
 
 /// Tries each URL in order until one returns an acceptable response.
 async fn try_urls(
     signer: &Signer<'_>,
-    own: Option<&Tls>,
+    node_tls: Option<&Tls>,
     body: &str,
-    take: impl Fn(&[u8], u64) -> Result<String, CaResponseError>,
+    parse: impl Fn(&[u8], u64) -> Result<String, CaResponseError>,
 ) -> Result<String, ExternalError> {
-    let mut failed = Vec::new();
+    let mut failures = Vec::new();
     for url in signer.external {
-        let asking = async {
-            let tls = to_authority(signer.certificate, own)?;
+        let exchange = async {
+            let tls = to_authority(signer.certificate, node_tls)?;
             let addrs = https::addrs_of(url).await?;
             let body = Some(body.to_owned());
-            let answer = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
+            let response = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
             let local_secs = clock::now().secs();
-            Ok(take(answer.body(), own.map_or(local_secs, |tls| tls.corrected(local_secs)))?)
+            Ok(parse(response.body(), node_tls.map_or(local_secs, |tls| tls.corrected(local_secs)))?)
         };
-        match timeout(EXTERNAL_CA_TIMEOUT, asking).await.unwrap_or(Err(CaUrlError::Timeout)) {
+        match timeout(EXTERNAL_CA_TIMEOUT, exchange).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),
-            Err(error) => failed.push((url.clone(), error)),
+            Err(error) => failures.push((url.clone(), error)),
         }
     }
-    let error = ExternalError(failed);
+    let error = ExternalError(failures);
     tracing::warn!("{error}");
     Err(error)
 }

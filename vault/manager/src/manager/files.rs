@@ -31,56 +31,56 @@ pub struct Files {
 
 impl Files {
     /// Reads all files from a cluster directory. A locked disk requires its unlock key.
-    pub fn read(path: &Path, unlock: Option<&UnlockKey>) -> Result<Self, ManagerError> {
-        let io = |file| move |source| ManagerError::Io { file, source };
+    pub fn read(path: &Path, unlock_key: Option<&UnlockKey>) -> Result<Self, ManagerError> {
+        let io_error = |file| move |source| ManagerError::Io { file, source };
         let home = home::at(path.parent().unwrap_or(path));
-        let folder_name = &*path.file_name().unwrap_or_default().to_string_lossy();
-        let folder = home.existing(folder_name).map_err(io(CLUSTER))?;
+        let dir_name = &*path.file_name().unwrap_or_default().to_string_lossy();
+        let dir = home.existing(dir_name).map_err(io_error(CLUSTER))?;
         let read = |name| {
-            home.read_closed(&Path::new(folder_name).join(name)).map_err(|error| match error {
-                HomeError::Io { source, .. } => io(name)(source),
-                open => open.into(),
+            home.read_closed(&Path::new(dir_name).join(name)).map_err(|error| match error {
+                HomeError::Io { source, .. } => io_error(name)(source),
+                other => other.into(),
             })
         };
-        Self::read_from(Arc::clone(&folder), read, unlock)
+        Self::read_from(Arc::clone(&dir), read, unlock_key)
     }
 
     fn read_from(
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         read: impl Fn(&'static str) -> Result<Zeroizing<Vec<u8>>, ManagerError>,
-        unlock: Option<&UnlockKey>,
+        unlock_key: Option<&UnlockKey>,
     ) -> Result<Self, ManagerError> {
         let file = read(disk_key::NAME)?;
-        let disk_key = match (DiskKey::parse(&file), unlock) {
+        let disk_key = match (DiskKey::parse(&file), unlock_key) {
             (Err(DiskKeyError::Locked), Some(key)) => DiskKey::parse_locked(&file, key)?,
             (parsed, _) => parsed?,
         };
         // Try every disk key for each file. If the daemon was interrupted while locking the disk,
         // some files still use the old key.
-        let own = read(node::NAME)?;
-        let ring = read(keyring::NAME)?;
-        let membership = with_any(&disk_key, |key| Membership::parse(key, &own))?;
+        let node_file = read(node::NAME)?;
+        let keyring_file = read(keyring::NAME)?;
+        let membership = with_any(&disk_key, |key| Membership::parse(key, &node_file))?;
         let context = membership.context();
-        let keyring = with_any(&disk_key, |key| Keyring::parse(key, &context, &ring))?;
-        let own = read(identity::NAME)?;
-        let credentials = with_any(&disk_key, |key| identity::parse(key, &own))?;
-        let own = read(peer::NAME)?;
-        let peer = with_any(&disk_key, |key| PeerKeys::parse(key, &context, &own))?;
-        Ok(Self { folder, disk_key, keyring, membership, credentials, peer })
+        let keyring = with_any(&disk_key, |key| Keyring::parse(key, &context, &keyring_file))?;
+        let identity_file = read(identity::NAME)?;
+        let credentials = with_any(&disk_key, |key| identity::parse(key, &identity_file))?;
+        let peer_file = read(peer::NAME)?;
+        let peer = with_any(&disk_key, |key| PeerKeys::parse(key, &context, &peer_file))?;
+        Ok(Self { folder: dir, disk_key, keyring, membership, credentials, peer })
     }
 
     /// Writes all files.
     pub fn write(&self) -> io::Result<()> {
-        let folder = self.folder.as_ref();
+        let dir = self.folder.as_ref();
         let key = self.disk_key.expose();
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
-        replace(folder, disk_key::NAME, &file)?;
-        let ring = self.keyring.to_file(key, &self.membership.context(), entropy::random());
-        replace(folder, keyring::NAME, &ring)?;
-        let own = identity::to_file(&self.credentials, key, entropy::random());
-        replace(folder, identity::NAME, &own)?;
-        let own = self.peer.to_file(key, &self.membership.context(), entropy::random());
-        replace(folder, peer::NAME, &own)?;
-        replace(folder, node::NAME, &self.membership.to_file(key, entropy::random()))
+        replace(dir, disk_key::NAME, &file)?;
+        let keyring_file = self.keyring.to_file(key, &self.membership.context(), entropy::random());
+        replace(dir, keyring::NAME, &keyring_file)?;
+        let identity_file = identity::to_file(&self.credentials, key, entropy::random());
+        replace(dir, identity::NAME, &identity_file)?;
+        let peer_file = self.peer.to_file(key, &self.membership.context(), entropy::random());
+        replace(dir, peer::NAME, &peer_file)?;
+        replace(dir, node::NAME, &self.membership.to_file(key, entropy::random()))
     }
 }

@@ -36,26 +36,26 @@ impl InFlightGrowth {
     /// Counts a change as in flight, and returns its guard and the new totals.
     fn count(
         &self,
-        own: Growth,
+        growth: Growth,
         prefixes: &[Names],
     ) -> (GrowthReservation<'_>, BTreeMap<Option<Names>, Growth>) {
         let keys: Vec<_> = prefixes.iter().cloned().map(Some).chain([None]).collect();
-        let mut all = self.0.lock();
+        let mut totals = self.0.lock();
         for key in &keys {
-            let sum = all.entry(key.clone()).or_default();
-            *sum = sum.with(own);
+            let sum = totals.entry(key.clone()).or_default();
+            *sum = sum.with(growth);
         }
-        (GrowthReservation { all: self, own, keys }, all.clone())
+        (GrowthReservation { all: self, own: growth, keys }, totals.clone())
     }
 }
 
 impl Drop for GrowthReservation<'_> {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
+        let mut totals = self.all.0.lock();
         for key in self.keys.drain(..) {
-            let left = all.remove(&key).unwrap_or_default().without(self.own);
-            if left != Growth::default() {
-                all.insert(key, left);
+            let remaining = totals.remove(&key).unwrap_or_default().without(self.own);
+            if remaining != Growth::default() {
+                totals.insert(key, remaining);
             }
         }
     }
@@ -96,7 +96,7 @@ impl Manager {
         (error, prefix): Shortage,
     ) -> Result<(), CallError> {
         let Times { era, stamp, now, .. } = self.times();
-        let seen = state.index();
+        let index = state.index();
         let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
             let mut needs = state.needs(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
@@ -108,7 +108,7 @@ impl Manager {
         drop(state);
         for ids in ids.chunks(TRASH_BATCH_MAX) {
             let step = TrashStep::MakeRoom(writer.clone());
-            let change = TrashChange { ids: ids.to_vec(), seen, step };
+            let change = TrashChange { ids: ids.to_vec(), seen: index, step };
             let action = Action::Secret(SecretAction::Trash(change));
             // A refusal means that a concurrent change purged these secrets, so it is ignored.
             self.consensus
@@ -125,21 +125,21 @@ impl Manager {
         action: &Action,
     ) -> Result<Option<GrowthReservation<'_>>, Shortage> {
         let now = self.now();
-        let own = state.growth(action);
-        if own == Growth::default() {
+        let growth = state.growth(action);
+        if growth == Growth::default() {
             return Ok(None);
         }
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
-        let (counted, under_way) = self.under_way.count(own, &prefixes);
-        let all = under_way.get(&None).copied().unwrap_or_default();
-        state.check_capacity(actor, own, all, self.memory_budget).map_err(|error| (error, None))?;
+        let (reservation, in_flight) = self.under_way.count(growth, &prefixes);
+        let total = in_flight.get(&None).copied().unwrap_or_default();
+        state.check_capacity(actor, growth, total, self.memory_budget).map_err(|error| (error, None))?;
         let share = Growth::share(self.memory_budget, self.prefix_share);
-        let under_way: Vec<_> =
-            under_way.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();
+        let in_flight: Vec<_> =
+            in_flight.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();
         for prefix in &prefixes {
-            let checked = state.check_prefix_share(prefix, own, &under_way, share);
+            let checked = state.check_prefix_share(prefix, growth, &in_flight, share);
             checked.map_err(|error| (error, Some(prefix.clone())))?;
         }
-        Ok(Some(counted))
+        Ok(Some(reservation))
     }
 }

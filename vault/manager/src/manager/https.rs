@@ -77,8 +77,8 @@ pub(super) async fn start_request(
     let stream = dial(addrs).await.map_err(HttpsError::Reach)?;
     let response = if let Some(tls) = tls {
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
-        let shaking = TlsConnector::from(tls).connect(name.map_err(HttpsError::Tls)?, stream);
-        coffer_http::send(shaking.await.map_err(HttpsError::Tls)?, request).await?
+        let handshake = TlsConnector::from(tls).connect(name.map_err(HttpsError::Tls)?, stream);
+        coffer_http::send(handshake.await.map_err(HttpsError::Tls)?, request).await?
     } else {
         coffer_http::send(stream, request).await?
     };
@@ -89,11 +89,11 @@ pub(super) async fn start_request(
 /// Races the addresses, so that one that drops packets does not use up the caller's time.
 async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
     let mut untried = addrs.iter();
-    let mut racing = FuturesUnordered::new();
+    let mut attempts = FuturesUnordered::new();
     let mut last_error = io::ErrorKind::NotFound.into();
     loop {
-        racing.extend(untried.next().copied().map(Wire::connect));
-        match timeout(HEAD_START, racing.next()).await {
+        attempts.extend(untried.next().copied().map(Wire::connect));
+        match timeout(HEAD_START, attempts.next()).await {
             Ok(Some(Ok(stream))) => return Ok(stream),
             Ok(Some(Err(error))) => last_error = error,
             Ok(None) => return Err(last_error),
@@ -114,8 +114,8 @@ mod tests {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let full = socket.listen(0).unwrap();
-        let open = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addrs = [&full, &open].map(|listener| listener.local_addr().unwrap());
+        let available = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addrs = [&full, &available].map(|listener| listener.local_addr().unwrap());
         let _queued = TcpStream::connect(addrs[0]).await.unwrap();
         timeout(Duration::from_secs(30), dial(&addrs)).await.unwrap().unwrap();
     }

@@ -92,11 +92,11 @@ pub async fn init_cluster(
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
     remove_draft(state_dir)?;
-    let made = Box::pin(make(state_dir, options, limits)).await;
-    if made.is_err() {
+    let created = Box::pin(make(state_dir, options, limits)).await;
+    if created.is_err() {
         remove_draft(state_dir)?;
     }
-    made
+    created
 }
 
 async fn make(
@@ -113,7 +113,7 @@ async fn make(
 
 /// Like `init_cluster`, but writes directly into an empty directory.
 async fn init_cluster_in(
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Folder>,
     options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
@@ -134,15 +134,15 @@ async fn init_cluster_in(
     let (issued, credentials) = own_identity(&root.cluster, root.key.expose(), membership.node)?;
     let peer = PeerKeys::generate()?;
     let node = own_node(membership, &options, issued, peer.current.pin());
-    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
+    let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     let consensus = manager.consensus();
-    let founded = consensus.bootstrap(own_member(membership, &node)).await;
-    let first = CreateCluster { cluster: root.cluster, node };
-    founded.map_err(ManagerError::from)?;
+    let bootstrapped = consensus.bootstrap(own_member(membership, &node)).await;
+    let creation = CreateCluster { cluster: root.cluster, node };
+    bootstrapped.map_err(ManagerError::from)?;
     consensus.lead().await.map_err(CallError::from)?;
-    manager.act(Action::Cluster(ClusterAction::Create(Box::new(first)))).await?;
+    manager.act(Action::Cluster(ClusterAction::Create(Box::new(creation)))).await?;
     Ok(manager)
 }
 
@@ -168,28 +168,28 @@ impl Root {
             now_secs: clock::now().secs(),
             serial: entropy::random(),
         };
-        let own = |kind, value: &[u8]| -> Sealed {
+        let seal_value = |kind, value: &[u8]| -> Sealed {
             let value = Plaintext::new(value.to_vec());
             seal(keyring.newest(), &Cluster::seal_context(id, kind), entropy::random(), &value)
         };
-        let token = |kind| own(kind, TokenSecret::new(entropy::random()).expose());
+        let token = |kind| seal_value(kind, TokenSecret::new(entropy::random()).expose());
         let cluster = Cluster {
             id,
             meta: unset(),
             root_certificate: issue_root(&plan, &key)?,
-            root_key: Some(own(Kind::RootKey, document.expose())),
+            root_key: Some(seal_value(Kind::RootKey, document.expose())),
             worker_token: token(Kind::WorkerToken),
             manager_token: token(Kind::ManagerToken),
             level: Level::FIRST,
             level_version: String::new(),
-            unlock_key: unlock_key.map(|key| own(Kind::UnlockKey, key.expose())),
+            unlock_key: unlock_key.map(|key| seal_value(Kind::UnlockKey, key.expose())),
             lock_version: if unlock_key.is_some() { FIRST_LOCK } else { 0 },
             // The first unlock key is active immediately, so that the CA key is never unprotected
             // on disk. The key is also marked as pending, so that `coffer status` warns until a
             // client has displayed it.
             pending_unlock_key: unlock_key.map(|key| VersionedUnlockKey {
                 version: FIRST_LOCK,
-                key: own(Kind::PendingUnlockKey, key.expose()),
+                key: seal_value(Kind::PendingUnlockKey, key.expose()),
             }),
             backups: Backups::default(),
             roots: Roots::default(),
@@ -210,12 +210,12 @@ pub(crate) fn own_identity(
     node: NodeId,
 ) -> Result<(Issued, Credentials), IssueError> {
     let random = entropy::source();
-    let own = KeyDocument::generate(&random)?;
-    let public = SigningKey::parse(own.expose(), &random)?.public_key();
+    let document = KeyDocument::generate(&random)?;
+    let public = SigningKey::parse(document.expose(), &random)?.public_key();
     let issued = issue(cluster, root_key, node, Role::Manager, &public, clock::now())?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
-        key: Zeroizing::new(own.expose().to_vec()),
+        key: Zeroizing::new(document.expose().to_vec()),
         roots: cluster.bundle(),
     };
     Ok((issued, credentials))
@@ -226,22 +226,22 @@ pub(crate) async fn identity_from_external_ca(
     cluster: &Cluster,
     node: NodeId,
 ) -> Result<(Issued, Credentials), AdmitError> {
-    let own = KeyDocument::generate(&entropy::source()).map_err(IssueError::Key)?;
-    let (request, public) = request(&own)?;
+    let document = KeyDocument::generate(&entropy::source()).map_err(IssueError::Key)?;
+    let (request, public) = request(&document)?;
     let issued =
         issue_externally(cluster, None, node, Role::Manager, request.as_bytes(), &public).await?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
-        key: Zeroizing::new(own.expose().to_vec()),
+        key: Zeroizing::new(document.expose().to_vec()),
         roots: cluster.bundle(),
     };
     Ok((issued, credentials))
 }
 
 /// Creates a certificate request for a key.
-pub(super) fn request(own: &KeyDocument) -> Result<(String, PublicKey), IssueError> {
+pub(super) fn request(document: &KeyDocument) -> Result<(String, PublicKey), IssueError> {
     let random = entropy::source();
-    let key = SigningKey::parse(own.expose(), &random)?;
+    let key = SigningKey::parse(document.expose(), &random)?;
     Ok((csr::make(&key)?, key.public_key()))
 }
 

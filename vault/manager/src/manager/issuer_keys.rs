@@ -81,46 +81,46 @@ impl IssuerKeys {
         if issuer.keys.is_some() {
             return issuer.keys.clone();
         }
-        let known = self.known(policy, issuer);
+        let cache = self.known(policy, issuer);
         let now_secs = clock::now().secs();
-        if force_refresh || !known.borrow().keys.is_fresh(now_secs) {
-            let begins = known.send_if_modified(|known| {
-                let begins = !known.is_fetching && known.keys.try_begin_fetch(now_secs);
-                known.is_fetching |= begins;
-                begins
+        if force_refresh || !cache.borrow().keys.is_fresh(now_secs) {
+            let should_fetch = cache.send_if_modified(|cache| {
+                let should_fetch = !cache.is_fetching && cache.keys.try_begin_fetch(now_secs);
+                cache.is_fetching |= should_fetch;
+                should_fetch
             });
-            if begins {
-                tokio::spawn(refresh(Arc::clone(issuer), known.clone()));
+            if should_fetch {
+                tokio::spawn(refresh(Arc::clone(issuer), cache.clone()));
             }
-            timeout(LOGIN_WAIT_TIMEOUT, known.subscribe().wait_for(|known| !known.is_fetching))
+            timeout(LOGIN_WAIT_TIMEOUT, cache.subscribe().wait_for(|cache| !cache.is_fetching))
                 .await
                 .ok();
         }
-        known.borrow().keys.usable(clock::now().secs()).cloned()
+        cache.borrow().keys.usable(clock::now().secs()).cloned()
     }
 
     /// Caches the keys that were fetched before the issuer was added.
-    pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, answer: KeySetResponse) {
-        self.known(policy, issuer).send_modify(|known| known.take(Ok(answer)));
+    pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, response: KeySetResponse) {
+        self.known(policy, issuer).send_modify(|cache| cache.take(Ok(response)));
     }
 
     /// Returns the number of usable keys, and the error from the last fetch if it failed.
     pub(super) fn status(&self, policy: &Policy, issuer: &Arc<Issuer>) -> (usize, Option<String>) {
-        let known = self.known(policy, issuer);
-        let known = known.borrow();
-        let keys = issuer.keys.as_ref().or_else(|| known.keys.usable(clock::now().secs()));
-        (keys.map_or(0, |keys| keys.count()), known.error.clone())
+        let cache = self.known(policy, issuer);
+        let cache = cache.borrow();
+        let keys = issuer.keys.as_ref().or_else(|| cache.keys.usable(clock::now().secs()));
+        (keys.map_or(0, |keys| keys.count()), cache.error.clone())
     }
 
     fn known(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<CachedKeys> {
-        let mut all = self.0.lock();
-        if let Some((_, known)) = all.get(&issuer.name).filter(|(of, _)| Arc::ptr_eq(of, issuer)) {
-            return known.clone();
+        let mut caches = self.0.lock();
+        if let Some((_, cache)) = caches.get(&issuer.name).filter(|(cached_issuer, _)| Arc::ptr_eq(cached_issuer, issuer)) {
+            return cache.clone();
         }
-        let known = watch::Sender::default();
-        all.retain(|name, _| policy.issuer(name).is_some());
-        all.insert(issuer.name.clone(), (Arc::clone(issuer), known.clone()));
-        known
+        let cache = watch::Sender::default();
+        caches.retain(|name, _| policy.issuer(name).is_some());
+        caches.insert(issuer.name.clone(), (Arc::clone(issuer), cache.clone()));
+        cache
     }
 }
 
@@ -128,30 +128,30 @@ impl CachedKeys {
     fn take(&mut self, fetched: Result<KeySetResponse, String>) {
         let now_secs = clock::now().secs();
         self.error =
-            fetched.map(|new| self.keys.replace(new.keys, &new.cache_control, now_secs)).err();
+            fetched.map(|response| self.keys.replace(response.keys, &response.cache_control, now_secs)).err();
         self.is_fetching = false;
     }
 }
 
-async fn refresh(issuer: Arc<Issuer>, known: watch::Sender<CachedKeys>) {
+async fn refresh(issuer: Arc<Issuer>, cache: watch::Sender<CachedKeys>) {
     let fetched = fetch(&issuer).await.map_err(|error| chain(&error));
-    let is_news = |error: &&String| known.borrow().error.as_ref() != Some(error);
-    if let Some(error) = fetched.as_ref().err().filter(is_news) {
+    let is_new_error = |error: &&String| cache.borrow().error.as_ref() != Some(error);
+    if let Some(error) = fetched.as_ref().err().filter(is_new_error) {
         tracing::warn!(issuer = %issuer.name, error, "cannot fetch an issuer's keys");
     }
-    known.send_modify(|known| known.take(fetched));
+    cache.send_modify(|cache| cache.take(fetched));
 }
 
 /// Fetches an issuer's discovery document and then its keys.
 pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError> {
     let fetching = async {
-        let described = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
-        let answer =
-            get(issuer, &jwt::discovered(described.body(), issuer.url.as_str(), "jwks_uri")?)
+        let discovery = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
+        let response =
+            get(issuer, &jwt::discovered(discovery.body(), issuer.url.as_str(), "jwks_uri")?)
                 .await?;
-        let said = answer.headers().get(CACHE_CONTROL).and_then(|said| said.to_str().ok());
-        let cache_control = said.unwrap_or_default().to_owned();
-        Ok(KeySetResponse { keys: KeySet::parse(answer.body())?, cache_control })
+        let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
+        let cache_control = header.unwrap_or_default().to_owned();
+        Ok(KeySetResponse { keys: KeySet::parse(response.body())?, cache_control })
     };
     timeout(FETCH_TIMEOUT, Box::pin(fetching)).await.unwrap_or(Err(FetchError::Timeout))
 }

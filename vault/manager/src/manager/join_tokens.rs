@@ -51,12 +51,12 @@ impl Manager {
     /// copy.
     pub async fn create_token(
         &self,
-        asked: RequestContext,
-        wanted: JoinTokenOptions,
+        context: RequestContext,
+        options: JoinTokenOptions,
     ) -> Result<(TokenId, Zeroizing<String>), TokenRefused> {
-        let JoinTokenOptions { role, ttl_secs, uses_max, returning } = wanted;
-        if let Some(asked_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl)) {
-            return Err(TokenRefused::Ttl { asked_secs });
+        let JoinTokenOptions { role, ttl_secs, uses_max, returning } = options;
+        if let Some(requested_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl)) {
+            return Err(TokenRefused::Ttl { asked_secs: requested_secs });
         }
         if uses_max == Some(0) {
             return Err(TokenRefused::Uses);
@@ -66,8 +66,8 @@ impl Manager {
         let secret = TokenSecret::new(entropy::random());
         let id = TokenId::from_entropy(entropy::random());
         let digest = TokenDigest(secret.digest(cluster.id.as_str()));
-        let new = NewToken { id, role, digest, ttl_secs, uses_max, returning };
-        self.act_for(asked, Action::Cluster(ClusterAction::CreateToken(new))).await?;
+        let token = NewToken { id, role, digest, ttl_secs, uses_max, returning };
+        self.act_for(context, Action::Cluster(ClusterAction::CreateToken(token))).await?;
         let root = RootDigest::of(&cluster.root_certificate);
         Ok((id, JoinToken { root, secret }.to_text()))
     }
@@ -77,7 +77,7 @@ impl Manager {
     /// identity if it has lost its files.
     pub async fn reenroll(
         &self,
-        asked: RequestContext,
+        context: RequestContext,
         reference: &str,
         ttl_secs: u64,
     ) -> Result<Reenrolled, TokenRefused> {
@@ -87,7 +87,7 @@ impl Manager {
         let view = self.read().await?;
         let node = view.state.find_node(reference).map_err(CallError::from)?;
         let until_secs = self.now().secs().saturating_add(ttl_secs);
-        self.act_for(asked, Action::Node(NodeAction::Reenroll(node.id, until_secs))).await?;
+        self.act_for(context, Action::Node(NodeAction::Reenroll(node.id, until_secs))).await?;
         let token = match node.role {
             // A manager's identity lives on its disk. Without the disk it has to join as a new
             // node.
@@ -96,9 +96,9 @@ impl Manager {
                 let role = node.role;
                 let ttl_secs = Some(ttl_secs);
                 let uses_max = Some(1);
-                let wanted =
+                let options =
                     JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node.id) };
-                Some(self.create_token(RequestContext::default(), wanted).await?.1)
+                Some(self.create_token(RequestContext::default(), options).await?.1)
             }
         };
         Ok(Reenrolled { node: node.id, until_secs, token })
@@ -107,13 +107,13 @@ impl Manager {
     /// Revokes a join token.
     pub async fn revoke_token(
         &self,
-        asked: RequestContext,
+        context: RequestContext,
         reference: &str,
     ) -> Result<Changed, CallError> {
         let view = self.read().await?;
-        let found = view.state.tokens().find(reference);
-        let found = found.map_err(|failed| Refusal::lookup(ObjectKind::Token, reference, failed));
-        let id = found?.id;
-        self.change(asked, vec![id.object()], Action::Cluster(ClusterAction::RevokeToken(id))).await
+        let token = view.state.tokens().find(reference);
+        let token = token.map_err(|error| Refusal::lookup(ObjectKind::Token, reference, error));
+        let id = token?.id;
+        self.change(context, vec![id.object()], Action::Cluster(ClusterAction::RevokeToken(id))).await
     }
 }

@@ -52,15 +52,15 @@ impl Manager {
         name: &SecretName,
         prepare: impl Fn(&State, Key) -> Result<Option<KvAction>, AccessError>,
     ) -> Result<KvChange, AccessError> {
-        let need = RequiredRight::new(verb, Kind::Secret, name.shared());
-        let authorize = || self.rights_now(context.actor.as_ref()).require(&need);
+        let required = RequiredRight::new(verb, Kind::Secret, name.shared());
+        let authorize = || self.rights_now(context.actor.as_ref()).require(&required);
         // Authorize first, so that a caller cannot occupy the queue of another team's secret.
         if authorize().is_err() {
             Box::pin(self.catch_up()).await?;
             authorize()?;
         }
         let queue = self.key_queues.of(name.folded(), Mutex::default);
-        let _turn = queue.lock().await;
+        let _guard = queue.lock().await;
         for attempt in 0..PREPARE_ATTEMPTS {
             // The first attempt uses the local state, because a command that is based on an old
             // state is rejected when it is applied. Any other result needs the latest state.
@@ -70,18 +70,18 @@ impl Manager {
             }
             let action = {
                 let state = self.consensus.view().state;
-                let known = state.secrets().by_name(&name.folded());
+                let existing = state.secrets().by_name(&name.folded());
                 let id =
-                    known.map_or_else(|| ObjectId::from_entropy(entropy::random()), |one| one.id);
-                let seen = known.map(|one| one.meta.version_index);
-                match prepare(&state, Key { name: name.clone(), id, seen }) {
+                    existing.map_or_else(|| ObjectId::from_entropy(entropy::random()), |secret| secret.id);
+                let version_index = existing.map(|secret| secret.meta.version_index);
+                match prepare(&state, Key { name: name.clone(), id, seen: version_index }) {
                     Ok(Some(action)) => Action::Secret(SecretAction::Kv(action)),
                     _ if attempt == 0 => continue,
                     other => return other.map(|_| KvChange::Skipped(Box::new(state))),
                 }
             };
             match self.act_for(context.clone(), action).await {
-                Err(CallError::Refused(late)) if late.needs_reseal() => {}
+                Err(CallError::Refused(refusal)) if refusal.needs_reseal() => {}
                 other => return Ok(KvChange::Applied(other?)),
             }
         }
@@ -98,7 +98,7 @@ impl Manager {
     ) -> Result<Option<KvAction>, AccessError> {
         let secret = state.secrets().get(key.id).map(AsRef::as_ref);
         let merged =
-            secret.filter(|_| write.is_patch).map(|one| self.patched(state, one, &write.object));
+            secret.filter(|_| write.is_patch).map(|secret| self.patched(state, secret, &write.object));
         let merged = merged.transpose()?.flatten();
         if write.is_patch && merged.is_none() {
             return Ok(None);
@@ -106,12 +106,12 @@ impl Manager {
         let object = merged.as_ref().unwrap_or(&write.object);
         let raw = kv::as_raw(&key.name, secret, object)?;
         let value = raw.as_ref().unwrap_or(object);
-        check_template(secret.is_some_and(|one| one.is_template), value)
+        check_template(secret.is_some_and(|secret| secret.is_template), value)
             .map_err(CallError::from)?;
         let form = Form::of(key.id, raw.is_none(), value).map_err(CallError::from)?;
         let (number, origin) = write.imported.unzip();
         let ring = self.keys.ring();
-        let number = number.unwrap_or_else(|| secret.map_or(1, |one| one.next));
+        let number = number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));
         let context = self.seal_context(Class::Secret, key.id, number);
         let sealed = seal(ring.in_use(state.key_in_use()), &context, entropy::random(), value);
         Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas, origin }))))
@@ -124,7 +124,7 @@ impl Manager {
         patch: &Plaintext,
     ) -> Result<Option<Plaintext>, AccessError> {
         let current = secret.current_version();
-        let Some(current) = current.filter(|one| state.is_readable(secret, one, self.now())) else {
+        let Some(current) = current.filter(|version| state.is_readable(secret, version, self.now())) else {
             return Ok(None);
         };
         let value = self.open_version(Class::Secret, secret.id, current)?;

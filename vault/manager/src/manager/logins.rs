@@ -69,19 +69,19 @@ impl Manager {
         issuer: Issuer,
     ) -> Result<u64, SetIssuerError> {
         let issuer = Arc::new(issuer);
-        let step = PolicyChange::SetIssuer(Arc::clone(&issuer));
-        let action = Action::Access(step.clone());
+        let change = PolicyChange::SetIssuer(Arc::clone(&issuer));
+        let action = Action::Access(change.clone());
         self.judge(&context, &action).await?;
-        self.read().await?.state.policy().after(&step, self.now()).map_err(CallError::from)?;
-        let answer =
+        self.read().await?.state.policy().after(&change, self.now()).map_err(CallError::from)?;
+        let response =
             if issuer.keys.is_none() { Some(issuer_keys::fetch(&issuer).await?) } else { None };
         let index = self.act_for(context, action).await?.index;
         let view = self.read_as(Freshness::AtLeast(index)).await?;
         let policy = view.state.policy();
-        if let Some((added, answer)) =
-            policy.issuer(&issuer.name).filter(|it| **it == issuer).zip(answer)
+        if let Some((added, response)) =
+            policy.issuer(&issuer.name).filter(|stored| **stored == issuer).zip(response)
         {
-            self.issuer_keys.keep(policy, added, answer);
+            self.issuer_keys.keep(policy, added, response);
         }
         Ok(index)
     }
@@ -99,24 +99,24 @@ impl Manager {
         let jwt = Jwt::parse(text)?;
         let view = self.read().await?;
         let policy = view.state.policy();
-        let is_meant = |one: &&Arc<Issuer>| {
-            one.url.as_str() == jwt.claimed_issuer()
-                && one.client.as_ref().map(|_| &one.name) == provider
+        let is_candidate = |issuer: &&Arc<Issuer>| {
+            issuer.url.as_str() == jwt.claimed_issuer()
+                && issuer.client.as_ref().map(|_| &issuer.name) == provider
         };
-        let mut found = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
+        let mut entry = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
         // Try every issuer with this URL. Kubernetes clusters often share an issuer URL, and can
         // only be told apart by their keys.
-        for issuer in policy.issuers().filter(is_meant) {
-            match (self.entry_by(policy, issuer, &jwt, request, &context).await, &found) {
-                (next, Err(JwtLoginError::UnknownIssuer(_))) => found = next,
+        for issuer in policy.issuers().filter(is_candidate) {
+            match (self.entry_by(policy, issuer, &jwt, request, &context).await, &entry) {
+                (result, Err(JwtLoginError::UnknownIssuer(_))) => entry = result,
                 (Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature)), _) => {}
-                (next, _) => found = next,
+                (result, _) => entry = result,
             }
-            if found.is_ok() {
+            if entry.is_ok() {
                 break;
             }
         }
-        Ok(self.complete_jwt_login(context, policy, found?, jwt.digest(), per_jwt).await?)
+        Ok(self.complete_jwt_login(context, policy, entry?, jwt.digest(), per_jwt).await?)
     }
 
     async fn entry_by(
@@ -127,15 +127,15 @@ impl Manager {
         request: &JwtRequest<'_>,
         context: &RequestContext,
     ) -> Result<JwtEntry, JwtLoginError> {
-        let own = jwt::audience(self.membership.cluster.as_str());
+        let audience = jwt::audience(self.membership.cluster.as_str());
         let root = self.consensus.with_state(|state| {
             Some(RootDigest::of(&state.cluster()?.api_root.as_ref()?.certificate))
         });
         let pinned = root.as_ref().map(coffer_pki::login::audience);
-        let own = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(own);
+        let audience = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(audience);
         let expected = ExpectedClaims {
             issuer: issuer.url.as_str(),
-            audience: issuer.client.as_ref().map_or(&own, |client| &client.id),
+            audience: issuer.client.as_ref().map_or(&audience, |client| &client.id),
             other_audiences: &issuer.audiences,
             nonce: issuer.client.as_ref().map(|_| &request.session),
         };
@@ -164,8 +164,8 @@ impl Manager {
         // Apply the per-JWT limit first, so that a looping job or a stolen JWT cannot use up the
         // allowance of the identity's other jobs.
         self.count(per_jwt, LimitKey::Client(jwt_digest))?;
-        let what = RateLimitKind::logins(!policy.is_for_people(entry.login.issuer()));
-        self.count(what, LimitKey::Identity(identity.id))?;
+        let kind = RateLimitKind::logins(!policy.is_for_people(entry.login.issuer()));
+        self.count(kind, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, PolicyChange::JwtLogin(Box::new(entry))).await
     }
 
@@ -182,8 +182,8 @@ impl Manager {
         let policy = view.state.policy();
         let (identity, _) = policy.token_owner(token, from, self.now())?;
         self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
-        let step = PolicyChange::TokenLogin { session, token, from, is_extensible: false };
-        self.propose_login(context, policy, step).await
+        let change = PolicyChange::TokenLogin { session, token, from, is_extensible: false };
+        self.propose_login(context, policy, change).await
     }
 
     /// Creates a session from an identity's name and access token, which Vault's AppRole login
@@ -210,8 +210,8 @@ impl Manager {
             return Err(invalid().into());
         }
         self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
-        let step = PolicyChange::TokenLogin { session, token, from, is_extensible: true };
-        self.propose_login(context, policy, step).await
+        let change = PolicyChange::TokenLogin { session, token, from, is_extensible: true };
+        self.propose_login(context, policy, change).await
     }
 
     /// Renews the caller's session or creates a child of it. Returns the index of the log entry.
@@ -234,9 +234,9 @@ impl Manager {
         &self,
         context: RequestContext,
         policy: &Policy,
-        step: PolicyChange,
+        change: PolicyChange,
     ) -> Result<u64, CallError> {
-        policy.after(&step, self.now())?;
-        Ok(self.act_for(context, Action::Access(step)).await?.index)
+        policy.after(&change, self.now())?;
+        Ok(self.act_for(context, Action::Access(change)).await?.index)
     }
 }

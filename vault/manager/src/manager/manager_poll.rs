@@ -43,16 +43,16 @@ impl ManagerPoller<'_> {
         addr: String,
     ) -> impl Future<Output = Result<PollResponse, Status>> + Send + use<> {
         let client = self.tls.unverified_client();
-        let asking = async move {
-            let dialled = dial_with_chain(client, &addr, ANY_MANAGER).await;
-            let (channel, shown) =
-                dialled.map_err(|error| Status::unavailable(error.to_string()))?;
+        let call = async move {
+            let dialed = dial_with_chain(client, &addr, ANY_MANAGER).await;
+            let (channel, presented) =
+                dialed.map_err(|error| Status::unavailable(error.to_string()))?;
             let (rollovers, managers) = client::peers::list(channel).await?;
-            Ok(PollResponse { shown, rollovers, managers })
+            Ok(PollResponse { shown: presented, rollovers, managers })
         };
-        let asking = timeout(TIMEOUT, asking);
+        let call = timeout(TIMEOUT, call);
         async {
-            asking.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
+            call.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
         }
     }
 
@@ -60,20 +60,20 @@ impl ManagerPoller<'_> {
     /// reported.
     pub async fn ask_known(
         &self,
-        known: &[ListedManager],
+        trusted: &[ListedManager],
         addrs: BTreeSet<String>,
     ) -> Vec<Statement> {
         let mut calls = JoinSet::new();
         for addr in addrs {
-            let asking = self.ask(addr.clone());
-            calls.spawn(async move { (addr, asking.await) });
+            let call = self.ask(addr.clone());
+            calls.spawn(async move { (addr, call.await) });
         }
-        let mut said: Vec<Statement> = Vec::new();
-        while let Some(answered) = calls.join_next().await {
-            let Ok((addr, answer)) = answered else { continue };
-            match answer {
-                Ok(answer) => match statement(answer, self.cluster, known) {
-                    Some(one) if said.iter().all(|other| other.from != one.from) => said.push(one),
+        let mut statements: Vec<Statement> = Vec::new();
+        while let Some(joined) = calls.join_next().await {
+            let Ok((addr, response)) = joined else { continue };
+            match response {
+                Ok(response) => match statement(response, self.cluster, trusted) {
+                    Some(statement) if statements.iter().all(|other| other.from != statement.from) => statements.push(statement),
                     Some(_) => {}
                     None => tracing::warn!(addr, "a manager responded with an unknown key"),
                 },
@@ -82,7 +82,7 @@ impl ManagerPoller<'_> {
                 }
             }
         }
-        said
+        statements
     }
 }
 
@@ -94,16 +94,16 @@ fn is_manager(claim: &Claim, cluster: ClusterId) -> bool {
 /// Returns the manager list in a response, provided that the sender authenticated with a known key
 /// or with a newer key that a known key has signed.
 fn statement(
-    answer: PollResponse,
+    response: PollResponse,
     cluster: ClusterId,
-    known: &[ListedManager],
+    trusted: &[ListedManager],
 ) -> Option<Statement> {
-    let PollResponse { shown, rollovers, managers } = answer;
-    let claim = shown.claim;
-    let known_as = known.iter().find(|one| one.id.as_str() == claim.node)?;
-    let keys: Vec<_> = known_as.keys.iter().map(|key| KeyDigest::from_bytes(key.0)).collect();
+    let PollResponse { shown: presented, rollovers, managers } = response;
+    let claim = presented.claim;
+    let manager = trusted.iter().find(|manager| manager.id.as_str() == claim.node)?;
+    let keys: Vec<_> = manager.keys.iter().map(|key| KeyDigest::from_bytes(key.0)).collect();
     let node = (cluster.as_str(), claim.node.as_str());
-    let is_known =
+    let is_trusted =
         is_manager(&claim, cluster) && rollover::follow(&keys, &rollovers, node, claim.key);
-    is_known.then_some(Statement { from: known_as.id, managers })
+    is_trusted.then_some(Statement { from: manager.id, managers })
 }

@@ -22,23 +22,23 @@ use crate::client;
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Combines Raft's membership with the records.
-pub fn membership_view(standing: &RaftStatus, state: &State) -> MembershipView {
-    let members = standing.members.iter().map(|member| Member {
+pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipView {
+    let members = raft_status.members.iter().map(|member| Member {
         raft_id: member.raft_id,
         addr: member.addr.clone(),
         keys: member.keys.clone(),
         is_voter: member.is_voter,
-        is_responsive: Some(member.raft_id) == standing.leader
-            || member.silent_millis.is_some_and(|silent| silent < RESPONSIVE_MS),
+        is_responsive: Some(member.raft_id) == raft_status.leader
+            || member.silent_millis.is_some_and(|ms| ms < RESPONSIVE_MS),
         matched: member.matched,
     });
-    let staying =
-        standing.members.iter().filter(|member| member.is_voter && !member.is_losing_vote);
+    let next_voters =
+        raft_status.members.iter().filter(|member| member.is_voter && !member.is_losing_vote);
     MembershipView {
-        leader: standing.leader.unwrap_or_default(),
-        last_index: standing.last_index,
-        membership_index: standing.membership_index,
-        next_voters: standing.is_changing.then(|| staying.map(|one| one.raft_id).collect()),
+        leader: raft_status.leader.unwrap_or_default(),
+        last_index: raft_status.last_index,
+        membership_index: raft_status.membership_index,
+        next_voters: raft_status.is_changing.then(|| next_voters.map(|member| member.raft_id).collect()),
         members: members.collect(),
         records: state.recorded_managers(),
     }
@@ -55,15 +55,15 @@ impl Manager {
     /// Returns the reason why a node does not have its desired role yet, or `None` if it already
     /// has that role.
     pub async fn role_obstacle(&self, id: NodeId) -> Option<Obstacle> {
-        let obstacle = |standing: &RaftStatus| {
-            let membership_view = membership_view(standing, &self.consensus.view().state);
+        let find_blocker = |raft_status: &RaftStatus| {
+            let membership_view = membership_view(raft_status, &self.consensus.view().state);
             membership_view
                 .role_obstacle(membership_view.records.iter().find(|record| record.id == id)?)
         };
         // Any manager can tell whether there is an obstacle, but only the leader knows what it is.
-        obstacle(&self.consensus.raft_status())?;
-        let answers = self.reports.ask(self).await;
-        obstacle(&with_leaders_report(self.consensus.raft_status(), &answers))
+        find_blocker(&self.consensus.raft_status())?;
+        let reports = self.reports.ask(self).await;
+        find_blocker(&with_leaders_report(self.consensus.raft_status(), &reports))
     }
 
     /// Returns how long ago a new manager that is still catching up last received data.
@@ -89,14 +89,14 @@ impl Manager {
         }
         let state = self.consensus.view().state;
         let is_staying =
-            |id: &NodeId| state.node(*id).is_some_and(|one| one.seat.demotion.is_none());
+            |id: &NodeId| state.node(*id).is_some_and(|node| node.seat.demotion.is_none());
         voters.retain(|voter| *voter != id && is_staying(voter));
         if voters.is_empty() {
             return Err(Refusal::LastManager);
         }
         let is_enough = |count| has_majority(count, voters.len());
-        let answering = self.answering(&voters, is_enough).await;
-        if is_enough(answering.len()) { Ok(()) } else { Err(Refusal::QuorumLoss) }
+        let reachable = self.answering(&voters, is_enough).await;
+        if is_enough(reachable.len()) { Ok(()) } else { Err(Refusal::QuorumLoss) }
     }
 
     /// Returns the voters of the newest membership.
@@ -114,16 +114,16 @@ impl Manager {
         is_enough: impl Fn(usize) -> bool,
     ) -> Vec<NodeId> {
         let mut calls: FuturesUnordered<_> = managers.iter().map(|id| self.reach(*id)).collect();
-        let mut answered = Vec::new();
+        let mut reachable = Vec::new();
         let collecting = async {
-            while !is_enough(answered.len())
+            while !is_enough(reachable.len())
                 && let Some(id) = calls.next().await
             {
-                answered.push(id);
+                reachable.push(id);
             }
         };
         timeout(Duration::from_millis(MANAGER_SILENT_MS), collecting).await.ok();
-        answered
+        reachable
     }
 
     async fn reach(&self, id: NodeId) -> NodeId {

@@ -1,7 +1,7 @@
 //! The counters behind the daemon's metrics. They hold only numbers, never names or values.
 
 use coffer_core::state::command::growth::CapacityError;
-use coffer_core::state::reason;
+use coffer_core::state::command::refusal_label;
 use coffer_os::counters::{Counter, CounterOf};
 use coffer_raft::ProposeError;
 use parking_lot::Mutex;
@@ -47,17 +47,17 @@ impl ForgedCertificates {
 
 impl Meters {
     /// Counts a proposed change.
-    pub fn acted<T>(&self, acted: &Result<T, CallError>) {
+    pub fn acted<T>(&self, result: &Result<T, CallError>) {
         self.proposals.count();
-        if let Err(error) = acted {
+        if let Err(error) = result {
             self.refusals.count(reason_of(error));
         }
     }
 
     /// Counts a read.
-    pub fn read<T, E>(&self, read: &Result<T, E>) {
+    pub fn read<T, E>(&self, result: &Result<T, E>) {
         self.reads.count();
-        if read.is_err() {
+        if result.is_err() {
             self.reads_failed.count();
         }
     }
@@ -66,7 +66,7 @@ impl Meters {
 /// Returns the metric label for a failed call.
 fn reason_of(error: &CallError) -> &'static str {
     match error {
-        CallError::Refused(refusal) => reason::of(refusal),
+        CallError::Refused(refusal) => refusal_label::of(refusal),
         CallError::Propose(ProposeError::NoLeader) => "no_leader",
         CallError::Propose(ProposeError::Busy) => "busy",
         CallError::Propose(ProposeError::Unknown) => "outcome_unknown",

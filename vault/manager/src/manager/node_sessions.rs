@@ -107,13 +107,13 @@ impl Assigned {
     }
 
     /// Publishes the assignments, unless newer ones have already been published.
-    fn notify(self, to: &watch::Sender<Self>) {
-        to.send_if_modified(|before| {
-            let is_news = before.index <= self.index && before.assignments != self.assignments;
-            if before.index <= self.index {
-                *before = self;
+    fn notify(self, sender: &watch::Sender<Self>) {
+        sender.send_if_modified(|current| {
+            let has_changed = current.index <= self.index && current.assignments != self.assignments;
+            if current.index <= self.index {
+                *current = self;
             }
-            is_news
+            has_changed
         });
     }
 }
@@ -139,10 +139,10 @@ impl LiveSession {
     /// Sends an update to the node if anything changed. Returns whether the node is still
     /// listening.
     fn notify(&self, session_info: NodeSessionInfo) -> bool {
-        self.session_info.send_if_modified(|before| {
-            let is_news = *before != session_info;
-            *before = session_info;
-            is_news
+        self.session_info.send_if_modified(|current| {
+            let has_changed = *current != session_info;
+            *current = session_info;
+            has_changed
         });
         self.session_info.receiver_count() > 0
     }
@@ -162,23 +162,23 @@ impl Sessions {
     /// Records a node's heartbeat.
     pub fn beat(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
         let now = self.now();
-        let mut leading = self.leading.lock();
-        let leading = leading.as_mut().ok_or(SessionError::NotLeader)?;
-        let is_heard = leading.presence.beat(id, session, now);
-        if is_heard { Ok(()) } else { Err(SessionError::NotRegistered) }
+        let mut leader = self.leading.lock();
+        let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
+        let is_registered = leader.presence.beat(id, session, now);
+        if is_registered { Ok(()) } else { Err(SessionError::NotRegistered) }
     }
 
-    /// Runs `look` on a node's session, provided that it is the current one.
+    /// Runs `f` on a node's session, provided that it is the current one.
     fn with_live<T>(
         &self,
         id: NodeId,
         session: ObjectId,
-        look: impl FnOnce(&LiveSession) -> T,
+        f: impl FnOnce(&LiveSession) -> T,
     ) -> Result<T, SessionError> {
-        let leading = self.leading.lock();
-        let live = leading.as_ref().ok_or(SessionError::NotLeader)?.live.get(&id);
+        let leader = self.leading.lock();
+        let live = leader.as_ref().ok_or(SessionError::NotLeader)?.live.get(&id);
         let live = live.filter(|live| live.session == session);
-        live.map(look).ok_or(SessionError::NotRegistered)
+        live.map(f).ok_or(SessionError::NotRegistered)
     }
 
     /// Subscribes to a session's updates. The channel closes when the session ends.
@@ -202,27 +202,27 @@ impl Sessions {
     /// Waits until a node may cause another log write, so that no node can flood the log with
     /// changes.
     pub async fn may_write(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
-        let written = self.with_live(id, session, |live| Arc::clone(&live.written))?;
-        let mut written = written.lock().await;
-        let (since, count) = *written;
+        let window = self.with_live(id, session, |live| Arc::clone(&live.written))?;
+        let mut window = window.lock().await;
+        let (since, count) = *window;
         let is_full = count >= WRITES_PER_SEC_MAX;
         if is_full {
             sleep_until(since + Duration::from_secs(1)).await;
         }
-        let is_over = is_full || since.elapsed() >= Duration::from_secs(1);
-        *written = if is_over { (Instant::now(), 1) } else { (since, count + 1) };
+        let is_new_window = is_full || since.elapsed() >= Duration::from_secs(1);
+        *window = if is_new_window { (Instant::now(), 1) } else { (since, count + 1) };
         Ok(())
     }
 
     /// Registers the task that streams a node's assignments, aborting any previous one.
     pub fn set_stream_task(&self, id: NodeId, session: ObjectId, handle: AbortHandle) {
-        let mut leading = self.leading.lock();
-        let live = leading.as_mut().and_then(|leading| leading.live.get_mut(&id));
+        let mut leader = self.leading.lock();
+        let live = leader.as_mut().and_then(|leader| leader.live.get_mut(&id));
         match live.filter(|live| live.session == session) {
             None => handle.abort(),
             Some(live) => {
-                if let Some(before) = live.stream_task.replace(StreamGuard(handle)) {
-                    before.0.abort();
+                if let Some(previous) = live.stream_task.replace(StreamGuard(handle)) {
+                    previous.0.abort();
                 }
             }
         }
@@ -230,14 +230,14 @@ impl Sessions {
 
     /// Sends every listening node its current assignments.
     fn assign(&self, state: &State) {
-        let listening: Vec<_> = {
-            let leading = self.leading.lock();
-            let live = leading.iter().flat_map(|leading| &leading.live);
+        let subscribers: Vec<_> = {
+            let leader = self.leading.lock();
+            let live = leader.iter().flat_map(|leader| &leader.live);
             let live = live.filter(|(_, live)| live.assigned.receiver_count() > 0);
             live.map(|(id, live)| (*id, Arc::clone(&live.assigned))).collect()
         };
         let mut orders = CanaryOrders::default();
-        for (id, assigned) in listening {
+        for (id, assigned) in subscribers {
             let assignments = Arc::new(state.assignments_with(id, &mut orders));
             Assigned { index: state.index(), assignments }.notify(&assigned);
         }
@@ -245,7 +245,7 @@ impl Sessions {
 
     /// Returns the number of nodes with a session.
     pub fn count(&self) -> usize {
-        self.leading.lock().as_ref().map_or(0, |leading| leading.live.len())
+        self.leading.lock().as_ref().map_or(0, |leader| leader.live.len())
     }
 
     /// Closes all sessions.
@@ -255,16 +255,16 @@ impl Sessions {
 
     /// Sends updates to nodes whose information changed, and closes the sessions of removed nodes.
     /// Returns the node status changes that the caller should record.
-    fn look(&self, state: &State, standing: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
+    fn look(&self, state: &State, raft_status: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
         let managers = peers(state);
         let roots = trust_bundle(state);
-        let mut leading = self.leading.lock();
-        let leading = leading.get_or_insert_with(|| LeaderSessions {
+        let mut leader = self.leading.lock();
+        let leader = leader.get_or_insert_with(|| LeaderSessions {
             presence: Presence::from(now),
             live: BTreeMap::new(),
         });
-        leading.live.retain(|id, live| {
+        leader.live.retain(|id, live| {
             let session_info =
                 state.node(*id).map(|node| session_info(state, node, &managers, &roots));
             if session_info.is_none() {
@@ -273,15 +273,15 @@ impl Sessions {
             }
             session_info.is_some_and(|session_info| live.notify(session_info))
         });
-        leading.presence.keep(|id| state.node(id).is_some());
+        leader.presence.keep(|id| state.node(id).is_some());
         // Raft members are monitored through Raft's heartbeats instead of their sessions. A newly
         // promoted node is not a member yet, so its session still counts.
         let is_member = |node: &&Arc<Node>| {
-            node.role == Role::Manager && standing.of_node(node.id.as_str()).is_some()
+            node.role == Role::Manager && raft_status.of_node(node.id.as_str()).is_some()
         };
         let (members, others): (Vec<_>, Vec<_>) = state.nodes().partition(is_member);
         for node in members {
-            leading.presence.see_member(node.id, now);
+            leader.presence.see_member(node.id, now);
         }
         // A promoted node has no session while its unlock command stores a copy of the key.
         let has_autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
@@ -289,10 +289,10 @@ impl Sessions {
             has_autolock
                 && node.status == NodeStatus::Ready
                 && node.seat.peer_key.is_some()
-                && leading.presence.was_heard_within(node.id, ENROLLMENT_SILENCE, now)
+                && leader.presence.was_heard_within(node.id, ENROLLMENT_SILENCE, now)
         };
         let watched = others.into_iter().filter(|node| !is_enrolling(node));
-        leading.presence.changes(watched.map(|node| (node.id, node.status)), now)
+        leader.presence.changes(watched.map(|node| (node.id, node.status)), now)
     }
 }
 
@@ -331,7 +331,7 @@ impl Manager {
     pub async fn begin_session(
         &self,
         id: NodeId,
-        said: WorkerDescription,
+        description: WorkerDescription,
         trusted: &[u8],
     ) -> Result<NewSession, SessionError> {
         if self.sessions().leading.lock().is_none() {
@@ -347,27 +347,27 @@ impl Manager {
         let sessions = self.sessions();
         {
             let now = sessions.now();
-            let mut leading = sessions.leading.lock();
-            let leading = leading.as_mut().ok_or(SessionError::NotLeader)?;
-            leading.presence.begin(id, session, now)?;
+            let mut leader = sessions.leading.lock();
+            let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
+            leader.presence.begin(id, session, now)?;
             let assigned = Arc::default();
-            let written = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
-            let live = LiveSession { session, session_info, assigned, stream_task: None, written };
-            leading.live.insert(id, live);
+            let window = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
+            let live = LiveSession { session, session_info, assigned, stream_task: None, written: window };
+            leader.live.insert(id, live);
         }
-        self.describe(node, said).await?;
+        self.describe(node, description).await?;
         self.acknowledge(&view, id, trusted).await?;
         Ok(NewSession { session, session_info: receiver })
     }
 
     /// Records a worker's description if it has changed.
-    async fn describe(&self, node: &Node, said: WorkerDescription) -> Result<(), CallError> {
-        let is_known = node.status == NodeStatus::Ready && said.matches_record(node);
-        if node.role == Role::Manager || is_known {
+    async fn describe(&self, node: &Node, description: WorkerDescription) -> Result<(), CallError> {
+        let is_recorded = node.status == NodeStatus::Ready && description.matches_record(node);
+        if node.role == Role::Manager || is_recorded {
             return Ok(());
         }
-        tracing::info!(node = %node.id, hostname = said.hostname, "recording a worker's description");
-        self.act(Action::Node(NodeAction::Describe(node.id, Box::new(said)))).await.map(drop)
+        tracing::info!(node = %node.id, hostname = description.hostname, "recording a worker's description");
+        self.act(Action::Node(NodeAction::Describe(node.id, Box::new(description)))).await.map(drop)
     }
 
     /// Handles a heartbeat that carries the node's current description.
@@ -375,13 +375,13 @@ impl Manager {
         &self,
         id: NodeId,
         session: ObjectId,
-        said: WorkerDescription,
+        description: WorkerDescription,
     ) -> Result<(), SessionError> {
         self.sessions().beat(id, session)?;
         self.sessions().may_write(id, session).await?;
         let view = self.consensus().view();
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
-        if let Err(error) = self.describe(node, said).await {
+        if let Err(error) = self.describe(node, description).await {
             // The node sends the description again with its next heartbeat.
             tracing::debug!(%error, "cannot record a worker's description yet");
         }
@@ -395,10 +395,10 @@ impl Manager {
         session: ObjectId,
     ) -> Result<watch::Receiver<Assigned>, SessionError> {
         let assigned = self.sessions().assigned(id, session)?;
-        let listening = assigned.subscribe();
+        let receiver = assigned.subscribe();
         // The subscription covers all later changes, so send the current assignments now.
         Assigned::of(&self.consensus().view().state, id).notify(&assigned);
-        Ok(listening)
+        Ok(receiver)
     }
 
     /// Handles a node's report of the roots that it trusts.
@@ -418,8 +418,8 @@ impl Manager {
         let trust = view
             .state
             .trust_update_for(id)
-            .filter(|session_info| session_info.bundle.as_bytes() == trusted);
-        let Some(ack) = trust.and_then(|session_info| session_info.ack) else { return Ok(()) };
+            .filter(|instructions| instructions.bundle.as_bytes() == trusted);
+        let Some(ack) = trust.and_then(|instructions| instructions.ack) else { return Ok(()) };
         match self
             .act(Action::Cluster(ClusterAction::Root(RotationStep::Acknowledge(id, ack))))
             .await
@@ -433,9 +433,9 @@ impl Manager {
     /// Handles a node that is leaving the cluster, marking it as down so that nothing waits for it.
     pub async fn end_session(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
         self.sessions().beat(id, session)?;
-        if let Some(leading) = self.sessions().leading.lock().as_mut() {
-            leading.live.remove(&id);
-            leading.presence.keep(|other| other != id);
+        if let Some(leader) = self.sessions().leading.lock().as_mut() {
+            leader.live.remove(&id);
+            leader.presence.keep(|other| other != id);
         }
         tracing::info!(node = %id, "a worker left");
         self.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
@@ -467,19 +467,19 @@ async fn report(manager: &Manager, changed: Vec<(NodeId, NodeStatus)>) -> Result
 /// Sends nodes their assignments whenever they change, until consensus stops.
 pub async fn send_assignments(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
-    let moment = |state: &State| (state.workload_index(), state.delivery_index());
+    let indexes = |state: &State| (state.workload_index(), state.delivery_index());
     loop {
         let view = views.borrow_and_update().clone();
-        let look = Throttle::begin();
+        let throttle = Throttle::begin();
         if manager.sessions().count() > 0 {
             let manager = Arc::clone(&manager);
             view.on_other_thread(move |state| manager.sessions().assign(state)).await;
         }
-        let rest = look.end();
-        let seen = moment(&view.state);
+        let pause = throttle.end();
+        let last_indexes = indexes(&view.state);
         drop(view);
-        rest.take().await;
-        if views.wait_for(|view| moment(&view.state) != seen).await.is_err() {
+        pause.take().await;
+        if views.wait_for(|view| indexes(&view.state) != last_indexes).await.is_err() {
             return;
         }
     }
@@ -488,31 +488,31 @@ pub async fn send_assignments(manager: Arc<Manager>) {
 /// Maintains node sessions until consensus stops.
 pub async fn maintain_sessions(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
-    let mut leads = manager.consensus().leads();
+    let mut leadership = manager.consensus().leads();
     loop {
         let view = views.borrow_and_update().clone();
         // A leader that has lost its quorum drops its sessions, so that nodes can find the new
         // leader.
-        let standing = manager.consensus().raft_status();
-        let has_quorum = !standing.has_lost_quorum();
-        let is_leader = *leads.borrow_and_update() && has_quorum;
+        let raft_status = manager.consensus().raft_status();
+        let has_quorum = !raft_status.has_lost_quorum();
+        let is_leader = *leadership.borrow_and_update() && has_quorum;
         if is_leader && view.state.cluster().is_some() {
-            let look = Throttle::begin();
-            let changed = manager.sessions().look(&view.state, &standing);
-            let rest = look.end();
+            let throttle = Throttle::begin();
+            let changed = manager.sessions().look(&view.state, &raft_status);
+            let pause = throttle.end();
             if report(&manager, changed).await.is_err() {
                 break;
             }
-            rest.take().await;
+            pause.take().await;
         } else {
             manager.sessions().end_all();
         }
-        let seen = view.state.workload_index();
+        let last_index = view.state.workload_index();
         drop(view);
-        let changed = views.wait_for(|view| view.state.workload_index() != seen);
+        let changed = views.wait_for(|view| view.state.workload_index() != last_index);
         tokio::select! {
             changed = changed => if changed.is_err() { break },
-            changed = leads.changed() => if changed.is_err() { break },
+            changed = leadership.changed() => if changed.is_err() { break },
             () = sleep(POLL_INTERVAL) => {}
         }
     }

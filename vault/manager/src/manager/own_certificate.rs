@@ -68,17 +68,17 @@ pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
 
 /// Generates a key, and obtains a certificate for it that is stored in the node's record.
 async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
-    let own = KeyAndCsr::generate(&entropy::source())?;
+    let csr = KeyAndCsr::generate(&entropy::source())?;
     let id = manager.node_id();
-    let proven = KeyPin(*in_use(manager)?.key.bytes());
-    match manager.renew(id, proven, own.request.as_bytes()).await {
+    let proven_key = KeyPin(*in_use(manager)?.key.bytes());
+    match manager.renew(id, proven_key, csr.request.as_bytes()).await {
         Ok(_) => {}
-        Err(AdmitError::External(_)) if renew_through_peer(manager, &own, proven).await => {}
+        Err(AdmitError::External(_)) if renew_through_peer(manager, &csr, proven_key).await => {}
         Err(error) => return Err(error.into()),
     }
     let view = manager.read().await?;
     let chain = view.state.node(id).map(|node| node.certificate.clone()).unwrap_or_default();
-    let key = Zeroizing::new(own.key.expose().to_vec());
+    let key = Zeroizing::new(csr.key.expose().to_vec());
     let roots = manager.tls().roots().to_string();
     Ok(Credentials { chain, key, roots })
 }
@@ -86,9 +86,9 @@ async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
 /// Requests a certificate from the external CA through another manager. The CA may reject a direct
 /// request if this manager's certificate has expired or was issued by an earlier root. Returns
 /// whether a certificate was issued.
-async fn renew_through_peer(manager: &Manager, own: &KeyAndCsr, proven: KeyPin) -> bool {
+async fn renew_through_peer(manager: &Manager, csr: &KeyAndCsr, proven_key: KeyPin) -> bool {
     for peer in manager.peers() {
-        let call = peers::renew(manager.dialer(), peer.id.as_str(), &own.request, proven);
+        let call = peers::renew(manager.dialer(), peer.id.as_str(), &csr.request, proven_key);
         if matches!(timeout(2 * WORKER_CALL_MAX, call).await, Ok(Ok(()))) {
             return true;
         }
@@ -102,14 +102,14 @@ pub(crate) async fn replace_trusted_roots(
     roots: String,
 ) -> Result<(), RenewError> {
     let mut unwritten = manager.locking().renewing.lock().await;
-    let with_roots = |of: &Credentials| {
-        let chain = of.chain.clone();
-        let key = Zeroizing::new(of.key.to_vec());
+    let with_roots = |credentials: &Credentials| {
+        let chain = credentials.chain.clone();
+        let key = Zeroizing::new(credentials.key.to_vec());
         Arc::new(Credentials { chain, key, roots: roots.clone() })
     };
     *unwritten = unwritten.as_deref().map(with_roots);
-    let in_file = manager.locking().read_identity()?;
-    write(manager, with_roots(&in_file)).await
+    let stored = manager.locking().read_identity()?;
+    write(manager, with_roots(&stored)).await
 }
 
 async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<(), RenewError> {

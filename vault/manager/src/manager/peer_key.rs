@@ -74,7 +74,7 @@ impl Manager {
         self: &Arc<Self>,
         work: impl FnOnce(&Self, PeerKeys) -> Result<T, PeerKeyError> + Send + 'static,
     ) -> Result<T, PeerKeyError> {
-        let _exclusive = self.locking.renewing.lock().await;
+        let _guard = self.locking.renewing.lock().await;
         let manager = Arc::clone(self);
         simulation::blocking(move || work(&manager, manager.read_peer_keys()?)).await?
     }

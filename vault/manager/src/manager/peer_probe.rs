@@ -56,7 +56,7 @@ impl Probes {
         configured: Vec<SocketAddr>,
     ) {
         let mut shared = self.0.lock();
-        shared.listening = listen.filter(|at| !at.ip().is_unspecified() && at.port() != 0);
+        shared.listening = listen.filter(|addr| !addr.ip().is_unspecified() && addr.port() != 0);
         (shared.advertised, shared.configured) = (advertised, configured);
     }
 
@@ -70,7 +70,7 @@ impl Probes {
 
     /// Returns whether a peer has reported that it dials this node at this address.
     pub(crate) fn is_dialed_at(&self, id: NodeId, addr: &str) -> bool {
-        self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|at| at == addr))
+        self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|hint| hint == addr))
     }
 }
 
@@ -95,10 +95,10 @@ impl Manager {
     /// Returns the address that this manager announces. It is empty if none is known.
     pub fn announced_address(&self) -> String {
         let advertised = Some(self.probes.0.lock().advertised.clone());
-        let own = self.node_id();
+        let local_id = self.node_id();
         let state = self.consensus.view().state;
-        let recorded = || state.node(own).map(|node| node.addr.clone());
-        let listed = || self.dialer.address_of(own.as_str()).or_else(recorded);
+        let recorded = || state.node(local_id).map(|node| node.addr.clone());
+        let listed = || self.dialer.address_of(local_id.as_str()).or_else(recorded);
         advertised.filter(|addr| !addr.is_empty()).or_else(listed).unwrap_or_default()
     }
 
@@ -165,33 +165,33 @@ impl Manager {
     }
 
     async fn probe(&self, addr: &str) -> Option<ProbeReply> {
-        let own = self.membership;
+        let membership = self.membership;
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
         let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
-        let members = members.chain([(own.node, own.raft_id)]).collect();
+        let members = members.chain([(membership.node, membership.raft_id)]).collect();
         let announced = self.probed_address();
         let rollovers = self.probes.rollovers();
         let start = Instant::now();
-        let probed = peers::probe(channel, own, announced, &rollovers, members).await;
-        let probed = probed.ok().filter(|probed| probed.node != own.node)?;
+        let response = peers::probe(channel, membership, announced, &rollovers, members).await;
+        let response = response.ok().filter(|response| response.node != membership.node)?;
         // A manager from an earlier recovery epoch was excluded itself, so its information is
         // stale.
-        if probed.recovery_epoch < own.recovery_epoch {
+        if response.recovery_epoch < membership.recovery_epoch {
             return None;
         }
-        let has_later_epoch = probed.recovery_epoch > own.recovery_epoch;
+        let has_later_epoch = response.recovery_epoch > membership.recovery_epoch;
         let reply = ProbeReply {
             addr: addr.to_owned(),
-            peer: self.authenticate(probed.node, &probed.rollovers, key),
+            peer: self.authenticate(response.node, &response.rollovers, key),
             has_later_epoch,
-            has_leader: probed.has_leader,
-            reports_removal: !has_later_epoch && probed.removed.contains(&own.raft_id),
-            reports_old_key: !has_later_epoch && probed.is_key_old,
-            reports_deletion: probed.deleted.contains(&own.raft_id),
+            has_leader: response.has_leader,
+            reports_removal: !has_later_epoch && response.removed.contains(&membership.raft_id),
+            reports_old_key: !has_later_epoch && response.is_key_old,
+            reports_deletion: response.deleted.contains(&membership.raft_id),
         };
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
-            self.consensus.stamps().record_peer(peer, probed.clock, start.elapsed());
-            self.learn(peer, addr, probed);
+            self.consensus.stamps().record_peer(peer, response.clock, start.elapsed());
+            self.learn(peer, addr, response);
         }
         Some(reply.trusted_part())
     }
@@ -200,18 +200,18 @@ impl Manager {
     pub fn authenticate(&self, id: NodeId, chain: &[Rollover], key: KeyPin) -> Option<u64> {
         let peer = self.dialer.known_member(id)?;
         let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
-        let known: Vec<_> = peer.keys.iter().map(digest).collect();
+        let trusted_keys: Vec<_> = peer.keys.iter().map(digest).collect();
         let names = (self.membership.cluster.as_str(), peer.id.as_str());
-        let is_successor = rollover::follow(&known, chain, names, digest(&key));
+        let is_successor = rollover::follow(&trusted_keys, chain, names, digest(&key));
         is_successor.then_some(peer.raft_id)
     }
 
-    fn learn(&self, peer: u64, addr: &str, probed: ProbeResult) {
-        let ProbeResult { node, addr: announced, removed, membership, .. } = probed;
+    fn learn(&self, peer: u64, addr: &str, response: ProbeResult) {
+        let ProbeResult { node, addr: announced, removed, membership, .. } = response;
         if announced == addr {
             self.dialer.set_address(node, peer, addr);
         }
-        let hints = membership.members.iter().map(|one| (one.id, one.addr.clone()));
+        let hints = membership.members.iter().map(|member| (member.id, member.addr.clone()));
         self.probes.0.lock().hints.insert(peer, hints.chain([(node, announced)]).collect());
         let is_voter = self.consensus.raft_status().is_voter(self.membership.raft_id);
         self.dialer.update(|peers| {
@@ -231,9 +231,9 @@ impl Manager {
         addr: String,
     ) {
         let dialed = self.dialer.verified_address(raft_id);
-        let is_known =
+        let is_current =
             dialed.or_else(|| self.dialer.address_of(id.as_str())).as_ref() == Some(&addr);
-        if is_known || !self.probes.0.lock().verifying.insert(id) {
+        if is_current || !self.probes.0.lock().verifying.insert(id) {
             return;
         }
         let manager = Arc::clone(self);

@@ -63,8 +63,8 @@ mod tests {
 
     #[tokio::test]
     async fn queued_commands_count_against_the_memory_budget() {
-        let folder = coffer_testkit::folder();
-        let manager = testing::manager(&folder).await;
+        let dir = coffer_testkit::folder();
+        let manager = testing::manager(&dir).await;
         let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
         let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
         let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
@@ -89,13 +89,13 @@ mod tests {
 
     #[tokio::test]
     async fn expensive_command_delays_only_its_caller_even_after_disconnect() {
-        let turns = QueueSlots::default();
-        let take = |user, cost| turns.take(LimitKey::User(user), cost).now_or_never();
+        let slots = QueueSlots::default();
+        let take = |user, cost| slots.take(LimitKey::User(user), cost).now_or_never();
         take(1, COST_MAX).unwrap().finish();
         let expensive = take(1, COST_MAX).unwrap();
         assert!(take(1, 1).is_none() && take(2, COST_MAX).is_some());
         drop(expensive);
         assert!(take(1, 1).is_none());
-        turns.take(LimitKey::User(1), COST_MAX).await.finish();
+        slots.take(LimitKey::User(1), COST_MAX).await.finish();
     }
 }

@@ -93,23 +93,23 @@ impl RateLimits {
     /// Counts one call, or rejects it if the limit is reached.
     pub(super) fn take(
         &self,
-        what: RateLimitKind,
+        kind: RateLimitKind,
         key: LimitKey,
         now_secs: u64,
     ) -> Result<(), AccessRefusal> {
-        let rate = what.rate();
-        let word = what.words();
+        let rate = kind.rate();
+        let operation = kind.words();
         let Buckets { buckets, swept_at_secs } = &mut *self.0.lock();
         if buckets.len() >= PRUNE_THRESHOLD && *swept_at_secs != now_secs {
             *swept_at_secs = now_secs;
             buckets.retain(|_, bucket| !bucket.is_full(now_secs));
         }
-        let bucket = buckets.entry((what, key)).or_insert_with(|| TokenBucket::new(rate, now_secs));
+        let bucket = buckets.entry((kind, key)).or_insert_with(|| TokenBucket::new(rate, now_secs));
         if !bucket.has_tokens(now_secs) {
             let burst = rate.burst;
             let secs = rate.every_secs;
             return Err(RefusalKind::Full.because(format!(
-                "too many {word}: the limit is a burst of {burst}, then one every {secs} s. Try again later"
+                "too many {operation}: the limit is a burst of {burst}, then one every {secs} s. Try again later"
             )));
         }
         bucket.take(1);
@@ -129,16 +129,16 @@ impl RateLimits {
     }
 
     /// Refunds one call.
-    pub(super) fn refund(&self, what: RateLimitKind, key: LimitKey) {
-        if let Some(bucket) = self.0.lock().buckets.get_mut(&(what, key)) {
+    pub(super) fn refund(&self, kind: RateLimitKind, key: LimitKey) {
+        if let Some(bucket) = self.0.lock().buckets.get_mut(&(kind, key)) {
             bucket.refund();
         }
     }
 
     /// Returns how many calls a caller can make right now.
-    pub(super) fn left(&self, what: RateLimitKind, key: LimitKey, now_secs: u64) -> u64 {
-        let bucket = self.0.lock().buckets.get(&(what, key)).copied();
-        bucket.map_or_else(|| what.rate().burst.into(), |bucket| bucket.left(now_secs))
+    pub(super) fn left(&self, kind: RateLimitKind, key: LimitKey, now_secs: u64) -> u64 {
+        let bucket = self.0.lock().buckets.get(&(kind, key)).copied();
+        bucket.map_or_else(|| kind.rate().burst.into(), |bucket| bucket.left(now_secs))
     }
 }
 
@@ -149,31 +149,31 @@ mod tests {
     #[test]
     fn rate_limits_apply_per_caller() {
         let limits = RateLimits::default();
-        let all = [
+        let kinds = [
             RateLimitKind::Reads,
             RateLimitKind::Logins,
             RateLimitKind::ProgramLogins,
             RateLimitKind::Guesses,
         ];
-        for (what, rate) in all.map(|what| (what, what.rate())) {
-            let taken = |uid, now_secs| {
+        for (kind, rate) in kinds.map(|kind| (kind, kind.rate())) {
+            let count_allowed = |uid, now_secs| {
                 (0..20_000)
-                    .filter(|_| limits.take(what, LimitKey::User(uid), now_secs).is_ok())
+                    .filter(|_| limits.take(kind, LimitKey::User(uid), now_secs).is_ok())
                     .count()
             };
             let burst = usize::try_from(rate.burst).unwrap();
-            assert_eq!([taken(1, 0), taken(2, 0), taken(1, rate.every_secs)], [burst, burst, 1]);
+            assert_eq!([count_allowed(1, 0), count_allowed(2, 0), count_allowed(1, rate.every_secs)], [burst, burst, 1]);
         }
     }
 
     #[test]
     fn looping_session_leaves_half_of_its_identitys_allowance() {
         let limits = RateLimits::default();
-        let taken = [1, 2, 3].map(|n| {
+        let allowed = [1, 2, 3].map(|n| {
             let root = LimitKey::Client([n; 32]);
             let identity = LimitKey::User(1);
             (0..20_000).filter(|_| limits.take_session_change(root, identity, 0).is_ok()).count()
         });
-        assert_eq!(taken, [5_000, 5_000, 0]);
+        assert_eq!(allowed, [5_000, 5_000, 0]);
     }
 }

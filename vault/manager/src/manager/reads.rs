@@ -57,7 +57,7 @@ impl Manager {
     ) -> Result<u64, CallError> {
         let actor = context.actor.clone().unwrap_or(Actor::CLUSTER);
         let now = self.now();
-        let key = ReadKey::new(&actor, rights.identity().map(|one| one.id), versions.clone());
+        let key = ReadKey::new(&actor, rights.identity().map(|identity| identity.id), versions.clone());
         let readable = state.require_readable(&versions, now);
         let count = versions.len();
         let action = Action::Secret(SecretAction::Read(versions));
@@ -68,8 +68,8 @@ impl Manager {
             Attribution::of(rights, binding, String::new())
         };
         if !self.audit.count_repeat(&key, &actor, attribute) {
-            let first = self.first_reads.of(key.clone(), Mutex::default);
-            let _first = first.lock().await;
+            let queue = self.first_reads.of(key.clone(), Mutex::default);
+            let _guard = queue.lock().await;
             if !self.audit.count_repeat(&key, &actor, attribute) {
                 let allowance = self.charge_read(&context, rights, count)?;
                 let index = Box::pin(self.act_for(context, action)).await?.index;
@@ -93,8 +93,8 @@ impl Manager {
     ) -> Result<Option<ReadAllowance>, CallError> {
         let Some(key) = limit_key(context, rights) else { return Ok(None) };
         (0..=values / VALUES_PER_READ).try_for_each(|_| self.count(RateLimitKind::Reads, key))?;
-        let left = self.rate_limits.left(RateLimitKind::Reads, key, self.now().secs());
-        Ok(Some(ReadAllowance { caller: key, left }))
+        let remaining = self.rate_limits.left(RateLimitKind::Reads, key, self.now().secs());
+        Ok(Some(ReadAllowance { caller: key, left: remaining }))
     }
 
     /// Decrypts a version of a secret or config into guarded memory. If the version comes from an
@@ -119,15 +119,15 @@ impl Manager {
         class: Class,
         id: ObjectId,
         version: &Version,
-        open: fn(&Self, &SealContext, &Sealed) -> Result<T, ValueError>,
+        decrypt: fn(&Self, &SealContext, &Sealed) -> Result<T, ValueError>,
     ) -> Result<T, ValueError> {
         let context = self.seal_context(class, id, version.number);
-        let opened = open(self, &context, &version.sealed);
+        let opened = decrypt(self, &context, &version.sealed);
         let Err(ValueError::Epoch { .. }) = opened else { return opened };
         let view = self.consensus.view();
         let object = view.state.of_class(class).get(id);
-        let now = object.and_then(|object| object.version(version.number));
-        now.map_or(opened, |now| open(self, &context, &now.sealed))
+        let latest = object.and_then(|object| object.version(version.number));
+        latest.map_or(opened, |latest| decrypt(self, &context, &latest.sealed))
     }
 
     pub(super) fn open_guarded(

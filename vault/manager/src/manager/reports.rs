@@ -47,20 +47,20 @@ impl Reports {
         self.newer_than(manager, REPORT_CACHE_TTL).await
     }
 
-    /// Returns the other managers' reports, and first requests new ones if they have reached `age`.
-    pub async fn newer_than(&self, manager: &Manager, age: Duration) -> Arc<PeerReports> {
+    /// Returns the other managers' reports, and first requests new ones if they have reached `max_age`.
+    pub async fn newer_than(&self, manager: &Manager, max_age: Duration) -> Arc<PeerReports> {
         // Concurrent callers wait here and share the same responses.
         let mut newest = self.newest.lock().await;
         let term = manager.consensus().raft_status().term;
-        if let Some((at, asked_in, answers)) = &*newest
-            && at.elapsed() < age
-            && *asked_in == term
+        if let Some((fetched_at, cached_term, reports)) = &*newest
+            && fetched_at.elapsed() < max_age
+            && *cached_term == term
         {
-            return Arc::clone(answers);
+            return Arc::clone(reports);
         }
-        let answers = Arc::new(ask_all(manager).await);
-        *newest = Some((Instant::now(), term, Arc::clone(&answers)));
-        answers
+        let reports = Arc::new(ask_all(manager).await);
+        *newest = Some((Instant::now(), term, Arc::clone(&reports)));
+        reports
     }
 
     /// Waits until there is a leader, with a timeout that is longer than a normal election. A new
@@ -89,9 +89,9 @@ impl Reports {
 }
 
 /// Returns the leader's report, if the leader is another manager and has answered.
-pub fn leaders_report<'a>(standing: &RaftStatus, answers: &'a PeerReports) -> Option<&'a Report> {
-    let leader = &standing.leader_member()?.node_id;
-    match answers.get(leader)? {
+pub fn leaders_report<'a>(raft_status: &RaftStatus, reports: &'a PeerReports) -> Option<&'a Report> {
+    let leader = &raft_status.leader_member()?.node_id;
+    match reports.get(leader)? {
         // Check for followers instead of `leader_id`, because a leader that has lost its majority
         // reports no leader but still lists its followers.
         PeerReport::Report(report) if !report.followers.is_empty() => Some(report),
@@ -101,25 +101,25 @@ pub fn leaders_report<'a>(standing: &RaftStatus, answers: &'a PeerReports) -> Op
 
 /// Adds the information that only the leader has to a Raft status: each member's replication
 /// progress, and when it last responded.
-pub fn with_leaders_report(mut standing: RaftStatus, answers: &PeerReports) -> RaftStatus {
-    let Some(leader) = leaders_report(&standing, answers) else { return standing };
-    standing.last_index = standing.last_index.max(leader.last_index);
-    for member in &mut standing.members {
-        if let Some(known) = leader.followers.get(&member.node_id) {
-            (member.matched, member.silent_millis) = (known.matched, known.silent_ms);
-            member.stuck_millis = known.stuck_ms;
+pub fn with_leaders_report(mut raft_status: RaftStatus, reports: &PeerReports) -> RaftStatus {
+    let Some(leader) = leaders_report(&raft_status, reports) else { return raft_status };
+    raft_status.last_index = raft_status.last_index.max(leader.last_index);
+    for member in &mut raft_status.members {
+        if let Some(follower) = leader.followers.get(&member.node_id) {
+            (member.matched, member.silent_millis) = (follower.matched, follower.silent_ms);
+            member.stuck_millis = follower.stuck_ms;
         }
     }
-    standing
+    raft_status
 }
 
 /// Requests reports from all peers concurrently.
 pub(super) async fn ask_all(manager: &Manager) -> PeerReports {
-    let asked = manager.peers().into_iter().map(|peer| async move {
-        let heard = timeout(PEER_REPORT_TIMEOUT, ask(manager, peer.id.as_str())).await;
-        (peer.id.to_string(), heard.unwrap_or(PeerReport::Silence))
+    let calls = manager.peers().into_iter().map(|peer| async move {
+        let report = timeout(PEER_REPORT_TIMEOUT, ask(manager, peer.id.as_str())).await;
+        (peer.id.to_string(), report.unwrap_or(PeerReport::Silence))
     });
-    join_all(asked).await.into_iter().collect()
+    join_all(calls).await.into_iter().collect()
 }
 
 async fn ask(manager: &Manager, node_id: &str) -> PeerReport {

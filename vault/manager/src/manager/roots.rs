@@ -144,21 +144,21 @@ impl Manager {
     pub async fn rotate_root(
         &self,
         context: RequestContext,
-        wanted: &RootRotationOptions,
+        options: &RootRotationOptions,
     ) -> Result<u64, RootError> {
-        self.check_settings(wanted).await?;
+        self.check_settings(options).await?;
         let mut tries_left = SEAL_ATTEMPTS;
         loop {
-            let begin = self.plan_root(&self.read().await?, wanted).await?;
+            let begin = self.plan_root(&self.read().await?, options).await?;
             let id = begin.id;
-            let acted = self
+            let result = self
                 .act_for(
                     context.clone(),
                     Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(begin)))),
                 )
                 .await;
             tries_left -= 1;
-            match acted {
+            match result {
                 Err(CallError::Refused(
                     Refusal::OldKey | Refusal::Root(RootRefusal::OutOfStep),
                 )) if tries_left > 0 => {}
@@ -169,18 +169,18 @@ impl Manager {
     }
 
     /// Checks whether `rotate_root` would currently accept this request, without changing anything.
-    pub async fn check_rotation(&self, wanted: &RootRotationOptions) -> Result<(), RootError> {
-        self.check_settings(wanted).await?;
-        self.plan_root(&self.read().await?, wanted).await.map(drop)
+    pub async fn check_rotation(&self, options: &RootRotationOptions) -> Result<(), RootError> {
+        self.check_settings(options).await?;
+        self.plan_root(&self.read().await?, options).await.map(drop)
     }
 
-    async fn check_settings(&self, wanted: &RootRotationOptions) -> Result<(), RootError> {
+    async fn check_settings(&self, options: &RootRotationOptions) -> Result<(), RootError> {
         let lifetimes = LIFETIME_MIN_SECS..=CERTIFICATE_LIFETIME_SECS_MAX;
-        if let Some(asked_secs) = wanted.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
-            return Err(RootError::Lifetime { asked_secs });
+        if let Some(requested_secs) = options.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
+            return Err(RootError::Lifetime { asked_secs: requested_secs });
         }
-        if let Some(brought) = wanted.brought.as_ref().filter(|_| !wanted.external.is_empty()) {
-            self.try_external(&brought.certificate, &wanted.external).await?;
+        if let Some(supplied) = options.brought.as_ref().filter(|_| !options.external.is_empty()) {
+            self.try_external(&supplied.certificate, &options.external).await?;
         }
         Ok(())
     }
@@ -188,7 +188,7 @@ impl Manager {
     async fn plan_root(
         &self,
         view: &View,
-        wanted: &RootRotationOptions,
+        options: &RootRotationOptions,
     ) -> Result<Begin, RootError> {
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let roots = &cluster.roots;
@@ -197,8 +197,8 @@ impl Manager {
         }
         let next = roots.last_used.0.checked_add(1);
         let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
-        let new = new_root(cluster, to, wanted, self.wall_time().secs())?;
-        let (link, back_link) = if wanted.is_compromised {
+        let new = new_root(cluster, to, options, self.wall_time().secs())?;
+        let (link, back_link) = if options.is_compromised {
             Default::default()
         } else {
             let (link, back_link) = self.cross(cluster, &new)?;
@@ -212,18 +212,18 @@ impl Manager {
         let seal_context = Cluster::root_seal_context(cluster.id, to);
         let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
         let mode =
-            if wanted.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
+            if options.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
         Ok(Begin {
             id: roots.last_rotation.saturating_add(1),
             to,
             mode,
-            options: Options { grace_secs: ROOT_GRACE_SECS, is_for_all: wanted.is_for_all },
+            options: Options { grace_secs: ROOT_GRACE_SECS, is_for_all: options.is_for_all },
             certificate: new.certificate,
             key,
             link,
             back_link,
-            lifetime_secs: wanted.lifetime_secs,
-            external: wanted.external.clone(),
+            lifetime_secs: options.lifetime_secs,
+            external: options.external.clone(),
         })
     }
 
@@ -237,14 +237,14 @@ impl Manager {
         let old_key = old_key.map(|_| self.open_root(cluster, cluster.roots.generation));
         let old_key = old_key.transpose()?;
         let now_secs = self.wall_time().secs();
-        let of = |subject_pem, issuer_pem, key: Option<&[u8]>| -> Result<String, RootError> {
+        let sign = |subject_pem, issuer_pem, key: Option<&[u8]>| -> Result<String, RootError> {
             let Some(key) = key else { return Ok(String::new()) };
             let key = SigningKey::parse(key, &random)?;
             let serial = entropy::random();
             Ok(cross_sign(&CrossPlan { subject_pem, issuer_pem, now_secs, serial }, &key)?)
         };
-        let link = of(new_pem, old_pem, old_key.as_ref().map(|key| key.expose()))?;
-        let back_link = of(old_pem, new_pem, new.key.as_ref().map(|key| key.expose()))?;
+        let link = sign(new_pem, old_pem, old_key.as_ref().map(|key| key.expose()))?;
+        let back_link = sign(old_pem, new_pem, new.key.as_ref().map(|key| key.expose()))?;
         Ok((link, back_link))
     }
 
@@ -255,7 +255,7 @@ impl Manager {
         cluster: &Cluster,
         new: &NewRoot,
     ) -> Result<String, RootError> {
-        let own = Signer { external: &cluster.roots.external, ..cluster.signer() };
+        let signer = Signer { external: &cluster.roots.external, ..cluster.signer() };
         let body = match &new.key {
             Some(key) => {
                 let random = entropy::source();
@@ -263,11 +263,11 @@ impl Manager {
             }
             None => None,
         };
-        let Some(body) = body.filter(|_| !own.external.is_empty()) else {
+        let Some(body) = body.filter(|_| !signer.external.is_empty()) else {
             return Ok(String::new());
         };
         let cross_certificate =
-            external_ca::cross_sign(&own, self.tls.as_ref(), &body, &new.certificate).await;
+            external_ca::cross_sign(&signer, self.tls.as_ref(), &body, &new.certificate).await;
         Ok(cross_certificate.unwrap_or_default())
     }
 
@@ -298,13 +298,13 @@ impl Manager {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let signer = Signer { certificate, key: None, external, ..cluster.signer() };
-        let own = KeyDocument::generate(&entropy::source())?;
-        let (request, public) = request(&own)?;
+        let document = KeyDocument::generate(&entropy::source())?;
+        let (request, public) = request(&document)?;
         let cluster = cluster.id.as_str();
         let node = self.node_id();
         let role = Role::Worker;
-        let wanted = RequestedIdentity { cluster, node: node.as_str(), role };
-        external_ca::sign(&signer, Some(self.tls.as_ref()), &wanted, request.as_bytes(), &public)
+        let identity = RequestedIdentity { cluster, node: node.as_str(), role };
+        external_ca::sign(&signer, Some(self.tls.as_ref()), &identity, request.as_bytes(), &public)
             .await?;
         Ok(())
     }
@@ -368,15 +368,15 @@ impl Manager {
 fn new_root(
     cluster: &Cluster,
     generation: Generation,
-    wanted: &RootRotationOptions,
+    options: &RootRotationOptions,
     now_secs: u64,
 ) -> Result<NewRoot, RootError> {
     let random = entropy::source();
-    if let Some(SuppliedRoot { certificate, key }) = &wanted.brought {
+    if let Some(SuppliedRoot { certificate, key }) = &options.brought {
         let current_pem = cluster.root_certificate.as_str();
         let key_pem = key.as_ref().map(|key| key.as_str());
-        let brought = Import { certificate_pem: certificate, key_pem, current_pem, now_secs };
-        let key = import(&brought, &random)?;
+        let params = Import { certificate_pem: certificate, key_pem, current_pem, now_secs };
+        let key = import(&params, &random)?;
         return Ok(NewRoot { certificate: certificate.clone(), key });
     }
     let document = KeyDocument::generate(&random)?;
@@ -387,8 +387,8 @@ fn new_root(
         now_secs,
         serial: entropy::random(),
     };
-    let is_vouched_outside = cluster.root_key.is_none();
-    let issue = if is_vouched_outside { issue_printable_root } else { issue_root };
+    let has_external_signer = cluster.root_key.is_none();
+    let issue = if has_external_signer { issue_printable_root } else { issue_root };
     let certificate = issue(&plan, &key)?;
     Ok(NewRoot { certificate, key: Some(document) })
 }
@@ -410,8 +410,8 @@ mod tests {
             ("root", "key", true, Ok(Some(true))),
         ] {
             let key = Zeroizing::new(key.to_owned());
-            let brought = SuppliedRoot::parse(certificate.to_owned(), key, is_external);
-            let has_key = brought.map(|brought| brought.map(|root| root.key.is_some()));
+            let supplied = SuppliedRoot::parse(certificate.to_owned(), key, is_external);
+            let has_key = supplied.map(|supplied| supplied.map(|root| root.key.is_some()));
             assert_eq!(has_key, expected, "{certificate:?}, external: {is_external}");
         }
     }

@@ -92,11 +92,11 @@ impl Manager {
         let ring = self.keys.ring();
         let key = ring.in_use(self.consensus.with_state(State::key_in_use));
         // Get all the randomness with a single system call.
-        let mut drawn = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
-        entropy::fill(drawn.as_flattened_mut());
-        let seal_one = |(draft, drawn): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
+        let mut random = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
+        entropy::fill(random.as_flattened_mut());
+        let seal_one = |(draft, random): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
             let (entropy, nonce) =
-                drawn.split_first_chunk().expect("the buffer holds an ID and a nonce");
+                random.split_first_chunk().expect("the buffer holds an ID and a nonce");
             let id = ObjectId::from_entropy(*entropy);
             let seal_context = self.seal_context(class, id, 1);
             let nonce = nonce.try_into().expect("the rest is a nonce");
@@ -111,7 +111,7 @@ impl Manager {
             let expiry = draft.expiry;
             Ok(NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form })
         };
-        drafts.iter().zip(&drawn).map(seal_one).collect()
+        drafts.iter().zip(&random).map(seal_one).collect()
     }
 
     /// Atomically adds a new version to each object.
@@ -125,10 +125,10 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let view = self.read().await?;
-            if let Some(known) = context.request.and_then(|id| view.state.requests().answer(id)) {
+            if let Some(outcome) = context.request.and_then(|id| view.state.requests().answer(id)) {
                 // This is a retry. Return the original outcome, even if the objects have changed
                 // since.
-                return Changed::of(view.state.index(), known.clone());
+                return Changed::of(view.state.index(), outcome.clone());
             }
             let sealed =
                 self.seal_next(&view.state, &context, class, &versions, readers, label.as_ref())?;
@@ -136,7 +136,7 @@ impl Manager {
                 .act_for(context.clone(), Action::Secret(SecretAction::Rotate(class, sealed)))
                 .await
             {
-                Err(CallError::Refused(late)) if late.needs_reseal() && tries_left > 0 => {}
+                Err(CallError::Refused(refusal)) if refusal.needs_reseal() && tries_left > 0 => {}
                 other => return other,
             }
         }
@@ -204,7 +204,7 @@ impl Manager {
     ) -> Result<Vec<ObjectId>, CallError> {
         let view = self.read().await?;
         let rights = self.rights(&view.state, context);
-        references.iter().map(|one| Ok(rights.find_secret(&view.state, class, one)?.id)).collect()
+        references.iter().map(|reference| Ok(rights.find_secret(&view.state, class, reference)?.id)).collect()
     }
 
     async fn find_secret(
@@ -230,7 +230,7 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let references: Vec<_> = targets.iter().map(|(reference, _)| reference.as_str()).collect();
         let objects = self.find_values(&context, class, &references).await?;
-        let targets = objects.iter().copied().zip(targets.into_iter().map(|one| one.1)).collect();
+        let targets = objects.iter().copied().zip(targets.into_iter().map(|target| target.1)).collect();
         let action = SecretAction::Activate(class, targets, canary);
         self.change(context, objects, Action::Secret(action)).await
     }
@@ -257,8 +257,8 @@ impl Manager {
         is_forced: bool,
     ) -> Result<Changed, CallError> {
         let id = self.find_secret(&context, class, reference).await?;
-        let one = DestroyVersion { id, number, is_forced };
-        self.change(context, vec![id], Action::Secret(SecretAction::DestroyVersion(class, one)))
+        let destroy = DestroyVersion { id, number, is_forced };
+        self.change(context, vec![id], Action::Secret(SecretAction::DestroyVersion(class, destroy)))
             .await
     }
 
@@ -291,7 +291,7 @@ impl Manager {
 /// not be inlined, because hashing copies the end of each value to the stack and `wipe_stack`
 /// cannot wipe its caller's own frame.
 #[inline(never)]
-fn digests_match(one: &[u8], other: &[u8]) -> bool {
+fn digests_match(left: &[u8], right: &[u8]) -> bool {
     let digest = |bytes| digest::digest(&digest::SHA256, bytes);
-    digest(one).as_ref() == digest(other).as_ref()
+    digest(left).as_ref() == digest(right).as_ref()
 }

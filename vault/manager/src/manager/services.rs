@@ -106,10 +106,10 @@ impl Manager {
             }
         }
         drop(state);
-        for some in changes.chunks(TASK_CHANGES_MAX) {
+        for batch in changes.chunks(TASK_CHANGES_MAX) {
             self.act_for(
                 context.clone(),
-                Action::Service(ServiceAction::ChangeTasks(some.to_vec())),
+                Action::Service(ServiceAction::ChangeTasks(batch.to_vec())),
             )
             .await?;
         }
@@ -123,8 +123,8 @@ impl Manager {
         node: NodeId,
         report: VolumeReport,
     ) -> Result<Option<Action>, CallError> {
-        let news = self.read().await?.state.filter_volume_report(node, report);
-        Ok(news.map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
+        let update = self.read().await?.state.filter_volume_report(node, report);
+        Ok(update.map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
     }
 
     /// Applies the action from `volume_news`, if there is one, and returns the volumes whose
@@ -132,9 +132,9 @@ impl Manager {
     pub async fn restart_turns(
         &self,
         node: NodeId,
-        news: Option<Action>,
+        action: Option<Action>,
     ) -> Result<Vec<String>, CallError> {
-        if let Some(action) = news {
+        if let Some(action) = action {
             self.act(action).await?;
         }
         Ok(self.read().await?.state.restart_turns(node))

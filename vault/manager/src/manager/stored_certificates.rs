@@ -19,20 +19,20 @@ pub struct StoredCertificates(Mutex<BTreeMap<(Class, ObjectId), Finding>>);
 
 impl StoredCertificates {
     /// Records the result of inspecting an object's current version.
-    pub fn note(&self, class: Class, id: ObjectId, found: Option<Finding>) {
-        let mut known = self.0.lock();
-        match found {
-            Some(finding) => known.insert((class, id), finding),
-            None => known.remove(&(class, id)),
+    pub fn note(&self, class: Class, id: ObjectId, finding: Option<Finding>) {
+        let mut findings = self.0.lock();
+        match finding {
+            Some(finding) => findings.insert((class, id), finding),
+            None => findings.remove(&(class, id)),
         };
     }
 
     /// Returns the expiry of the certificate in an object's current version as Unix nanoseconds,
     /// or 0 if none is known.
     pub fn expires_at(&self, class: Class, object: &Versioned) -> i64 {
-        let found = self.0.lock().get(&(class, object.id)).copied();
-        let found = found.filter(|(version, _)| *version == object.current());
-        let secs = found.map_or(0, |(_, validity)| validity.not_after_secs);
+        let finding = self.0.lock().get(&(class, object.id)).copied();
+        let finding = finding.filter(|(version, _)| *version == object.current());
+        let secs = finding.map_or(0, |(_, validity)| validity.not_after_secs);
         i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX)
     }
 
@@ -43,11 +43,11 @@ impl StoredCertificates {
 
     /// Returns all entries with their objects' names.
     pub fn named(&self, state: &State) -> Vec<StoredCertificate> {
-        let known = self.0.lock();
-        let named = known.iter().filter_map(|((class, id), (_, validity))| {
+        let findings = self.0.lock();
+        let certificates = findings.iter().filter_map(|((class, id), (_, validity))| {
             let name = &state.of_class(*class).get(*id)?.name;
             Some(StoredCertificate { object: format!("{class} {name}"), validity: *validity })
         });
-        named.collect()
+        certificates.collect()
     }
 }

@@ -85,21 +85,21 @@ impl UnlockCommand {
     pub async fn recover(&self, state_dir: &Path) -> Result<disk_key::Locked, UnlockCommandError> {
         let state_dir = state_dir.to_owned();
         let find = move || {
-            let folder = home::at(&state_dir).existing(CLUSTER)?;
-            let version = DiskKey::lock_version(&folder.read(disk_key::NAME)?);
-            version.map(|version| (folder, version)).map_err(io::Error::other)
+            let dir = home::at(&state_dir).existing(CLUSTER)?;
+            let version = DiskKey::lock_version(&dir.read(disk_key::NAME)?);
+            version.map(|version| (dir, version)).map_err(io::Error::other)
         };
-        let (folder, version) = simulation::blocking(find).await??;
+        let (dir, version) = simulation::blocking(find).await??;
         let version = version.ok_or(UnlockCommandError::NoCopy)?;
-        Ok(disk_key::Locked { key: self.decrypt_stored(folder, version).await?, version })
+        Ok(disk_key::Locked { key: self.decrypt_stored(dir, version).await?, version })
     }
 
     pub(super) async fn decrypt_stored(
         &self,
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         version: u32,
     ) -> Result<UnlockKey, UnlockCommandError> {
-        match simulation::blocking(move || folder.read(&unlock_copies::name(version))).await? {
+        match simulation::blocking(move || dir.read(&unlock_copies::name(version))).await? {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(UnlockCommandError::NoCopy)
             }
@@ -110,12 +110,12 @@ impl UnlockCommand {
     /// Writes a verified copy of the key to a manager's directory.
     pub async fn store(
         &self,
-        folder: Arc<dyn Folder>,
+        dir: Arc<dyn Folder>,
         disk_key::Locked { key, version }: &disk_key::Locked,
     ) -> Result<(), UnlockCommandError> {
         let copy = self.encrypt(key).await?;
         let name = unlock_copies::name(*version);
-        simulation::blocking(move || replace(folder.as_ref(), &name, &copy)).await??;
+        simulation::blocking(move || replace(dir.as_ref(), &name, &copy)).await??;
         tracing::info!(version, "stored an encrypted copy of the unlock key");
         Ok(())
     }
@@ -128,7 +128,7 @@ impl UnlockCommand {
         if copy.is_empty() {
             return Err(self.error("encrypt", "printed nothing"));
         }
-        let is_in_copy = |part| copy.windows(PLAINTEXT_CHARS).any(|found| found == part);
+        let is_in_copy = |part| copy.windows(PLAINTEXT_CHARS).any(|window| window == part);
         if line.as_bytes().chunks(PLAINTEXT_CHARS).any(is_in_copy) {
             return Err(self.error("encrypt", "printed the key unencrypted"));
         }

@@ -138,7 +138,7 @@ impl Manager {
         if view.state.workload().authority.is_some() {
             return Ok(view);
         }
-        let _alone = self.signing.creating.lock().await;
+        let _guard = self.signing.creating.lock().await;
         Box::pin(self.change_workload_ca(&RequestContext::default(), &CaChange::Create)).await?;
         Ok(self.read().await?)
     }
@@ -147,21 +147,21 @@ impl Manager {
     pub async fn sign_for_user(
         &self,
         context: &RequestContext,
-        asked: &SignRequest,
+        params: &SignRequest,
     ) -> Result<Signed, CertError> {
         let mut is_first = true;
-        retrying(|| self.try_sign_for_user(context, asked, std::mem::take(&mut is_first))).await
+        retrying(|| self.try_sign_for_user(context, params, std::mem::take(&mut is_first))).await
     }
 
     async fn try_sign_for_user(
         &self,
         context: &RequestContext,
-        asked: &SignRequest,
+        params: &SignRequest,
         may_be_stale: bool,
     ) -> Result<Signed, CertError> {
         let sign = |view: View| {
-            let request = self.request_of_user(&view.state, context, asked)?;
-            self.sign_certificate(&view.state, &request, &asked.key)
+            let request = self.request_of_user(&view.state, context, params)?;
+            self.sign_certificate(&view.state, &request, &params.key)
         };
         // Applying the record checks everything again, so only a refusal needs the latest state.
         let signed = match may_be_stale.then(|| sign(self.consensus.view()).ok()).flatten() {
@@ -177,16 +177,16 @@ impl Manager {
         &self,
         state: &State,
         context: &RequestContext,
-        asked: &SignRequest,
+        params: &SignRequest,
     ) -> Result<CertificateRequest, AccessRefusal> {
         let rights = self.rights(state, context);
-        let profile = state.workload().profile(&asked.profile);
+        let profile = state.workload().profile(&params.profile);
         let service =
-            asked.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&asked.names));
-        let mut needs = RequiredRight::to_certify(&asked.profile, service.as_deref());
+            params.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&params.names));
+        let mut needs = RequiredRight::to_certify(&params.profile, service.as_deref());
         let allowed = needs.try_for_each(|need| rights.require(&need));
         // Other errors reveal what a profile allows, which is public only for `default`.
-        if asked.profile != DEFAULT_PROFILE {
+        if params.profile != DEFAULT_PROFILE {
             allowed.clone()?;
         }
         let profile = profile?;
@@ -198,20 +198,20 @@ impl Manager {
             (None, _) => String::new(),
         };
         let request = CertificateRequest {
-            profile: asked.profile.clone(),
+            profile: params.profile.clone(),
             holder: Holder::User,
             owner,
-            names: if asked.names.is_empty() {
+            names: if params.names.is_empty() {
                 profile.default_names(&variables)
             } else {
-                asked.names.clone()
+                params.names.clone()
             },
             variables,
-            usage: asked.usage,
-            ttl_secs: asked.ttl_secs,
+            usage: params.usage,
+            ttl_secs: params.ttl_secs,
             replaces: None,
         };
-        let request = if asked.fit_to_profile { profile.fit(request) } else { request };
+        let request = if params.fit_to_profile { profile.fit(request) } else { request };
         match allowed {
             Ok(()) => Ok(request),
             Err(denied) => Err(profile.allow(&request).err().unwrap_or(denied)),

@@ -62,14 +62,14 @@ pub async fn force_new_cluster(
     limits: Limits,
 ) -> Result<(Manager, RecoveredState), ForceNewClusterError> {
     remove_draft(state_dir)?;
-    let made = make(state_dir, unlock, limits.clone()).await;
-    if made.is_err() {
+    let result = make(state_dir, unlock, limits.clone()).await;
+    if result.is_err() {
         remove_draft(state_dir)?;
     }
-    let found = made?;
+    let recovered = result?;
     tracing::warn!(
-        term = found.term,
-        last_index = found.last_index,
+        term = recovered.term,
+        last_index = recovered.last_index,
         "forcing a new cluster from this manager's data; the other managers are fenced off"
     );
     let new = state_dir.join(DRAFT);
@@ -81,7 +81,7 @@ pub async fn force_new_cluster(
     let manager = Manager::open_with(state_dir, unlock, limits).await?;
     let manager = manager.ok_or(ForceNewClusterError::NoCluster)?;
     manager.consensus().lead().await.map_err(CallError::from)?;
-    Ok((manager, found))
+    Ok((manager, recovered))
 }
 
 async fn make(
@@ -93,20 +93,20 @@ async fn make(
     if !path.exists() {
         return Err(ForceNewClusterError::NoCluster);
     }
-    let home = RealFolder::open(state_dir)?;
+    let parent_dir = RealFolder::open(state_dir)?;
     let mut files = Files::read(&path, unlock)?;
     let before = files.membership;
-    let remains = {
+    let salvaged = {
         let store = store(&files, Files::read(&path, unlock)?, &limits)?;
         store.salvage().await?
     };
-    let found = RecoveredState {
-        term: remains.term,
-        last_index: remains.last_index,
-        at: remains.at,
-        members: remains.members.clone(),
+    let recovered = RecoveredState {
+        term: salvaged.term,
+        last_index: salvaged.last_index,
+        at: salvaged.at,
+        members: salvaged.members.clone(),
     };
-    let draft = home.folder(DRAFT)?;
+    let draft = parent_dir.folder(DRAFT)?;
     keep_records(&path, &state_dir.join(DRAFT))?;
     files.folder = draft;
     files.membership = Membership {
@@ -116,10 +116,10 @@ async fn make(
     files.peer.switch_to(PeerKey::generate()?, before)?;
     files.peer.joined = MemberList::default();
     files.write()?;
-    let again = Files::read(&state_dir.join(DRAFT), unlock)?;
-    let store = store(&files, again, &limits)?;
-    remains.write(store, before.node, before.raft_id, files.peer.current.pin()).await?;
-    Ok(found)
+    let reloaded = Files::read(&state_dir.join(DRAFT), unlock)?;
+    let store = store(&files, reloaded, &limits)?;
+    salvaged.write(store, before.node, before.raft_id, files.peer.current.pin()).await?;
+    Ok(recovered)
 }
 
 /// Hard-links the files that the new cluster inherits unchanged, including the audit log.
@@ -151,25 +151,25 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Builds the Raft store for a cluster directory. The store takes its own copy of the keys from
-/// `own`, so that they are dropped together with it.
-fn store(files: &Files, own: Files, limits: &Limits) -> Result<Store, ForceNewClusterError> {
-    let folder = &files.folder;
+/// `key_source`, so that they are dropped together with it.
+fn store(files: &Files, key_source: Files, limits: &Limits) -> Result<Store, ForceNewClusterError> {
+    let dir = &files.folder;
     let context = files.membership.context();
-    let disk_key = Arc::new(own.disk_key);
-    let place = |name, mark: &str| -> io::Result<log::LogLocation> {
-        let mark = MarkFile { folder: Arc::clone(folder), name: mark.to_owned() };
-        Ok(log::LogLocation { folder: folder.folder(name)?, mark })
+    let disk_key = Arc::new(key_source.disk_key);
+    let log_location = |name, mark: &str| -> io::Result<log::LogLocation> {
+        let mark = MarkFile { folder: Arc::clone(dir), name: mark.to_owned() };
+        Ok(log::LogLocation { folder: dir.folder(name)?, mark })
     };
     let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
-    let audit = crate::manager::audit::open(folder, &log_key, limits.audit.clone())?;
-    let keys = Keys::new(own.keyring, Arc::clone(folder), disk_key, context);
+    let audit = crate::manager::audit::open(dir, &log_key, limits.audit.clone())?;
+    let keys = Keys::new(key_source.keyring, Arc::clone(dir), disk_key, context);
     Ok(Store {
         cluster: files.membership.cluster,
         keys: Arc::new(keys),
         log_key,
-        log_location: place(LOG, LOG_MARK)?,
+        log_location: log_location(LOG, LOG_MARK)?,
         log_options: limits.log,
-        snapshot_folder: folder.folder(crate::manager::SNAPSHOTS)?,
+        snapshot_folder: dir.folder(crate::manager::SNAPSHOTS)?,
         audit,
     })
 }

@@ -65,11 +65,11 @@ pub async fn restore(
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     remove_draft(state_dir)?;
-    let made = Box::pin(make(state_dir, contents, options, limits)).await;
-    if made.is_err() {
+    let result = Box::pin(make(state_dir, contents, options, limits)).await;
+    if result.is_err() {
         remove_draft(state_dir)?;
     }
-    made
+    result
 }
 
 async fn make(
@@ -79,8 +79,8 @@ async fn make(
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     let Contents { header, keyring, mut view, .. } = contents;
-    let home = RealFolder::open(state_dir)?;
-    let folder = home.folder(DRAFT)?;
+    let parent_dir = RealFolder::open(state_dir)?;
+    let dir = parent_dir.folder(DRAFT)?;
     let membership = Membership {
         cluster: header.cluster,
         node: NodeId::from_entropy(entropy::random()),
@@ -97,8 +97,8 @@ async fn make(
         let root_key = seal::open(key, &context, sealed)?;
         own_identity(&cluster, root_key.expose(), membership.node)?
     } else {
-        let made = identity_from_external_ca(&cluster, membership.node).await;
-        made.map_err(RestoreError::Certificate)?
+        let identity = identity_from_external_ca(&cluster, membership.node).await;
+        identity.map_err(RestoreError::Certificate)?
     };
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;
     let node = own_node(membership, &options, issued, peer.current.pin());
@@ -106,10 +106,10 @@ async fn make(
     view.state = view.state.alone(node);
     let view = adopt(view, member);
     let key = keyring.in_use(view.state.key_in_use());
-    view.write_snapshot(folder.folder(SNAPSHOTS)?, key, membership.cluster)?;
+    view.write_snapshot(dir.folder(SNAPSHOTS)?, key, membership.cluster)?;
     drop(view);
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
+    let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().lead().await.map_err(CallError::from)?;
@@ -122,7 +122,7 @@ async fn make(
     manager.set_autolock(RequestContext::default(), false).await?;
     let locked =
         manager.set_autolock(RequestContext::default(), cluster.unlock_key.is_some()).await?;
-    home.rename(DRAFT, CLUSTER)?;
-    home.flush()?;
+    parent_dir.rename(DRAFT, CLUSTER)?;
+    parent_dir.flush()?;
     Ok((manager, locked))
 }

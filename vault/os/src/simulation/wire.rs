@@ -62,12 +62,12 @@ impl Port {
     pub async fn accept(&self) -> io::Result<(Wire, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, from) = listener.accept().await?;
-                Ok((Wire::Tcp(stream), from))
+                let (stream, peer) = listener.accept().await?;
+                Ok((Wire::Tcp(stream), peer))
             }
             Self::Simulated(listener) => {
-                let (stream, from) = listener.accept().await?;
-                Ok((Wire::Simulated(stream), from))
+                let (stream, peer) = listener.accept().await?;
+                Ok((Wire::Simulated(stream), peer))
             }
         }
     }

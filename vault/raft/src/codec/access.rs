@@ -28,16 +28,16 @@ pub(super) use trust::{issuer_from, restore_session};
 /// permission depends on a default in the code.
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let groups = policy.groups().map(|name| Record::Group(name.to_string()));
-    let identities = policy.identities().map(|one| Record::Identity(identity_to(one)));
-    let bindings = policy.bindings().map(|one| Record::Binding(binding_to(one)));
-    let all = groups.chain(identities);
-    let requests = policy.requests().map(|one| Record::AccessRequest(requests::request_to(one)));
+    let identities = policy.identities().map(|identity| Record::Identity(identity_to(identity)));
+    let bindings = policy.bindings().map(|binding| Record::Binding(binding_to(binding)));
+    let subjects = groups.chain(identities);
+    let requests = policy.requests().map(|request| Record::AccessRequest(requests::request_to(request)));
     let index = (policy.index() != 0).then(|| Record::PolicyIndex(policy.index()));
-    all.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index)
+    subjects.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index)
 }
 
 pub(super) fn step_to(step: &PolicyChange) -> stored::AccessStep {
-    let texts = |names: &[SubjectName]| names.iter().map(ToString::to_string).collect();
+    let to_strings = |names: &[SubjectName]| names.iter().map(ToString::to_string).collect();
     let step = match step {
         PolicyChange::Grant(binding) => Stored::Grant(binding_to(binding)),
         PolicyChange::Revoke(binding) => Stored::Revoke(binding_to(binding)),
@@ -55,8 +55,8 @@ pub(super) fn step_to(step: &PolicyChange) -> stored::AccessStep {
         }),
         PolicyChange::Group { name, add, remove } => Stored::Group(stored::GroupChange {
             name: name.to_string(),
-            add: texts(add),
-            remove: texts(remove),
+            add: to_strings(add),
+            remove: to_strings(remove),
         }),
         PolicyChange::Remove(name) => Stored::Remove(name.to_string()),
         PolicyChange::Request(step) => Stored::Request(requests::step_to(step)),
@@ -64,9 +64,9 @@ pub(super) fn step_to(step: &PolicyChange) -> stored::AccessStep {
             index: *index,
             steps: steps.iter().map(batch_step_to).collect(),
         }),
-        PolicyChange::Login { session, by, code } => Stored::Login(stored::LogIn {
+        PolicyChange::Login { session, by: fingerprint, code } => Stored::Login(stored::LogIn {
             session: session.bytes().to_vec(),
-            by: by.0.to_vec(),
+            by: fingerprint.0.to_vec(),
             code: code.map(|code| code.0.to_vec()),
         }),
         PolicyChange::Session(change) => leases::change_to(*change),
@@ -103,7 +103,7 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
             add_login: change.add_login.map(login_from).transpose()?,
             remove_login: change.remove_login.map(login_from).transpose()?,
             add_token: change.add_token.map(trust::token_from).transpose()?,
-            remove_token: change.remove_token.map(|it| digest(&it).map(TokenDigest)).transpose()?,
+            remove_token: change.remove_token.map(|token| digest(&token).map(TokenDigest)).transpose()?,
         })),
         Stored::Group(change) => PolicyChange::Group {
             name: subject_from(&change.name)?,
@@ -116,38 +116,38 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
             index,
             steps: steps.into_iter().map(batch_step_from).collect::<Result<_, _>>()?,
         }),
-        Stored::Login(one) => PolicyChange::Login {
-            session: key_from(&one.session)?,
-            by: Fingerprint(digest(&one.by)?),
-            code: code(one.code)?,
+        Stored::Login(login) => PolicyChange::Login {
+            session: key_from(&login.session)?,
+            by: Fingerprint(digest(&login.by)?),
+            code: code(login.code)?,
         },
-        Stored::CreateSession(one) => PolicyChange::Session(leases::child_from(&one)?),
-        Stored::RenewSession(one) => PolicyChange::Session(leases::renewal_from(&one)?),
+        Stored::CreateSession(child) => PolicyChange::Session(leases::child_from(&child)?),
+        Stored::RenewSession(renewal) => PolicyChange::Session(leases::renewal_from(&renewal)?),
         Stored::RemoveToken(token) => {
             PolicyChange::Session(SessionChange::RemoveToken(TokenDigest(digest(&token)?)))
         }
         Stored::Logout(key) => PolicyChange::Logout(key_from(&key)?),
         Stored::SetIssuer(issuer) => PolicyChange::SetIssuer(issuer_from(issuer)?),
-        Stored::RemoveIssuer(one) => {
-            PolicyChange::RemoveIssuer { name: trust::name_from(&one.name)?, force: one.force }
+        Stored::RemoveIssuer(removal) => {
+            PolicyChange::RemoveIssuer { name: trust::name_from(&removal.name)?, force: removal.force }
         }
         Stored::JwtLogin(entry) => PolicyChange::JwtLogin(Box::new(trust::entry_from(entry)?)),
-        Stored::TokenLogin(one) => PolicyChange::TokenLogin {
-            session: key_from(&one.session)?,
-            token: TokenDigest(digest(&one.token)?),
-            from: one.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
-            is_extensible: one.is_extensible,
+        Stored::TokenLogin(login) => PolicyChange::TokenLogin {
+            session: key_from(&login.session)?,
+            token: TokenDigest(digest(&login.token)?),
+            from: login.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
+            is_extensible: login.is_extensible,
         },
     })
 }
 
 fn batch_step_to(step: &PolicyChange) -> stored::BatchStep {
     let step = match step_to(step).step {
-        Some(Stored::Grant(one)) => batch_step::Step::Grant(one),
-        Some(Stored::Revoke(one)) => batch_step::Step::Revoke(one),
-        Some(Stored::Identity(one)) => batch_step::Step::Identity(one),
-        Some(Stored::Group(one)) => batch_step::Step::Group(one),
-        Some(Stored::Remove(one)) => batch_step::Step::Remove(one),
+        Some(Stored::Grant(binding)) => batch_step::Step::Grant(binding),
+        Some(Stored::Revoke(binding)) => batch_step::Step::Revoke(binding),
+        Some(Stored::Identity(change)) => batch_step::Step::Identity(change),
+        Some(Stored::Group(change)) => batch_step::Step::Group(change),
+        Some(Stored::Remove(name)) => batch_step::Step::Remove(name),
         _ => unreachable!("a plan has no other steps"),
     };
     stored::BatchStep { step: Some(step) }
@@ -155,11 +155,11 @@ fn batch_step_to(step: &PolicyChange) -> stored::BatchStep {
 
 fn batch_step_from(step: stored::BatchStep) -> Result<PolicyChange, CodecError> {
     let step = step.step.map(|step| match step {
-        batch_step::Step::Grant(one) => Stored::Grant(one),
-        batch_step::Step::Revoke(one) => Stored::Revoke(one),
-        batch_step::Step::Identity(one) => Stored::Identity(one),
-        batch_step::Step::Group(one) => Stored::Group(one),
-        batch_step::Step::Remove(one) => Stored::Remove(one),
+        batch_step::Step::Grant(binding) => Stored::Grant(binding),
+        batch_step::Step::Revoke(binding) => Stored::Revoke(binding),
+        batch_step::Step::Identity(change) => Stored::Identity(change),
+        batch_step::Step::Group(change) => Stored::Group(change),
+        batch_step::Step::Remove(name) => Stored::Remove(name),
     });
     step_from(stored::AccessStep { step })
 }
@@ -189,36 +189,36 @@ fn identity_to(identity: &Identity) -> stored::Identity {
         groups: identity.groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(login_to).collect(),
         tokens: identity.tokens.iter().map(trust::token_to).collect(),
-        sessions: identity.sessions.iter().map(|one| session_to(identity, one)).collect(),
+        sessions: identity.sessions.iter().map(|session| session_to(identity, session)).collect(),
         invitation: identity
             .invitation
-            .map(|one| stored::Invitation { code: one.code.0.to_vec(), until: one.until.nanos() }),
+            .map(|invitation| stored::Invitation { code: invitation.code.0.to_vec(), until: invitation.until.nanos() }),
         until: end_to(identity.until),
         is_suspended: identity.is_suspended,
     }
 }
 
 pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, CodecError> {
-    let invitation = |one: stored::Invitation| {
-        digest(&one.code).map(|code| Invitation {
+    let convert = |invitation: stored::Invitation| {
+        digest(&invitation.code).map(|code| Invitation {
             code: CodeDigest(code),
-            until: Timestamp::from_nanos(one.until),
+            until: Timestamp::from_nanos(invitation.until),
         })
     };
-    let mut read = Identity {
+    let mut decoded = Identity {
         id: ObjectId::parse(&identity.id)?,
         name: subject_from(&identity.name)?,
         groups: subjects_from(&identity.groups)?,
         logins: identity.logins.into_iter().map(login_from).collect::<Result<_, _>>()?,
         tokens: identity.tokens.into_iter().map(trust::token_from).collect::<Result<_, _>>()?,
         sessions: Vec::new(),
-        invitation: identity.invitation.map(invitation).transpose()?,
+        invitation: identity.invitation.map(convert).transpose()?,
         until: end_from(identity.until),
         is_suspended: identity.is_suspended,
     };
-    let sessions = identity.sessions.iter().map(|one| session_from(&read, one));
-    read.sessions = sessions.collect::<Result<_, _>>()?;
-    Ok(read)
+    let sessions = identity.sessions.iter().map(|session| session_from(&decoded, session));
+    decoded.sessions = sessions.collect::<Result<_, _>>()?;
+    Ok(decoded)
 }
 
 /// Encodes a session. The session refers to its JWT login by index, because a login can be long and
@@ -229,24 +229,24 @@ fn session_to(identity: &Identity, session: &Session) -> stored::Session {
     let groups = session.groups.iter().map(ToString::to_string).collect();
     let lease = session.lease.map(leases::lease_to);
     let mut stored = stored::Session { key, until, groups, lease, ..stored::Session::default() };
-    let place = |at: Option<usize>| at.and_then(|at| u32::try_from(at).ok());
+    let to_index = |position: Option<usize>| position.and_then(|position| u32::try_from(position).ok());
     match &session.by {
         SessionOrigin::SshKey(key) => stored.by = key.0.to_vec(),
-        SessionOrigin::Jwt(by) => {
-            let is_it = |login: &Login| matches!(login, Login::Jwt(own) if own == by);
-            stored.jwt = place(identity.logins.iter().position(is_it));
+        SessionOrigin::Jwt(jwt) => {
+            let is_origin = |login: &Login| matches!(login, Login::Jwt(candidate) if candidate == jwt);
+            stored.jwt = to_index(identity.logins.iter().position(is_origin));
         }
-        SessionOrigin::Token(by) => {
-            stored.token = place(identity.tokens.iter().position(|one| one.digest == *by));
+        SessionOrigin::Token(token_digest) => {
+            stored.token = to_index(identity.tokens.iter().position(|token| token.digest == *token_digest));
         }
     }
     stored
 }
 
 fn session_from(identity: &Identity, session: &stored::Session) -> Result<Session, CodecError> {
-    let place = |at: u32| usize::try_from(at).unwrap_or(usize::MAX);
-    let login = session.jwt.and_then(|at| identity.logins.iter().nth(place(at)));
-    let by = match (login, session.token.and_then(|at| identity.tokens.get(place(at)))) {
+    let to_index = |position: u32| usize::try_from(position).unwrap_or(usize::MAX);
+    let login = session.jwt.and_then(|position| identity.logins.iter().nth(to_index(position)));
+    let origin = match (login, session.token.and_then(|position| identity.tokens.get(to_index(position)))) {
         (Some(Login::Jwt(login)), _) => SessionOrigin::Jwt(login.clone()),
         (_, Some(token)) => SessionOrigin::Token(token.digest),
         _ => SessionOrigin::SshKey(Fingerprint(digest(&session.by)?)),
@@ -254,7 +254,7 @@ fn session_from(identity: &Identity, session: &stored::Session) -> Result<Sessio
     let key = key_from(&session.key)?;
     let until = Timestamp::from_nanos(session.until);
     let lease = session.lease.as_ref().map(leases::lease_from).transpose()?;
-    Ok(Session { key, by, until, lease, groups: subjects_from(&session.groups)? })
+    Ok(Session { key, by: origin, until, lease, groups: subjects_from(&session.groups)? })
 }
 
 fn login_to(login: &Login) -> stored::Login {
@@ -310,16 +310,16 @@ const REFUSALS: [(RefusalKind, u32); 5] = [
 ];
 
 pub(super) fn refusal_to(refusal: &AccessRefusal) -> stored::AccessRefusal {
-    let found = REFUSALS.into_iter().find(|(kind, _)| *kind == refusal.kind);
+    let row = REFUSALS.into_iter().find(|(kind, _)| *kind == refusal.kind);
     stored::AccessRefusal {
-        kind: found.expect("every kind has a number").1,
+        kind: row.expect("every kind has a number").1,
         text: refusal.text.clone(),
     }
 }
 
 pub(super) fn refusal_from(refusal: stored::AccessRefusal) -> Result<AccessRefusal, CodecError> {
-    let found = REFUSALS.into_iter().find(|(_, number)| *number == refusal.kind);
-    found.map(|(kind, _)| kind.because(refusal.text)).ok_or(CodecError::Range { field: "refusal" })
+    let row = REFUSALS.into_iter().find(|(_, number)| *number == refusal.kind);
+    row.map(|(kind, _)| kind.because(refusal.text)).ok_or(CodecError::Range { field: "refusal" })
 }
 
 pub(super) fn subject_from(name: &str) -> Result<SubjectName, CodecError> {

@@ -47,15 +47,15 @@ pub(super) fn action_to(action: &AcmeAction) -> stored::AcmeAction {
 
 pub(super) fn action_from(action: stored::AcmeAction) -> Result<AcmeAction, CodecError> {
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
-        Stored::CreateKey(new) => AcmeAction::CreateKey {
-            key: Box::new(key_from(needed("key", new.key)?)?),
-            secret: sealed_from(new.secret)?,
-            salt: ObjectId::parse(&new.salt)?,
+        Stored::CreateKey(new_key) => AcmeAction::CreateKey {
+            key: Box::new(key_from(needed("key", new_key.key)?)?),
+            secret: sealed_from(new_key.secret)?,
+            salt: ObjectId::parse(&new_key.salt)?,
         },
-        Stored::Revoke(one) => AcmeAction::Revoke(
-            serial_from(&one.serial)?,
-            valid("reason", Reason::parse(&one.reason))?,
-            one.client,
+        Stored::Revoke(revocation) => AcmeAction::Revoke(
+            serial_from(&revocation.serial)?,
+            valid("reason", Reason::parse(&revocation.reason))?,
+            revocation.client,
         ),
         Stored::RemoveKey(id) => AcmeAction::RemoveKey(ObjectId::parse(&id)?),
         Stored::Client(change) => AcmeAction::Client(Box::new(ClientChange {
@@ -80,8 +80,8 @@ fn step_to(step: &ClientStep) -> Step {
                 ..account
             })
         }
-        ClientStep::SetContacts(all) => {
-            Step::SetContacts(stored::AcmeAccount { contacts: all.clone(), ..account })
+        ClientStep::SetContacts(contacts) => {
+            Step::SetContacts(stored::AcmeAccount { contacts: contacts.clone(), ..account })
         }
         ClientStep::Deactivate => Step::Deactivate(stored::Blank {}),
         ClientStep::ChangeKey(key) => Step::ChangeKey(public_to(key)),
@@ -101,23 +101,23 @@ fn step_to(step: &ClientStep) -> Step {
 
 fn step_from(step: Step) -> Result<ClientStep, CodecError> {
     Ok(match step {
-        Step::Register(new) => ClientStep::Register {
-            external_key: ObjectId::parse(&new.external_key)?,
-            key: public_from(needed("key", new.key)?)?,
-            contacts: new.contacts,
+        Step::Register(account) => ClientStep::Register {
+            external_key: ObjectId::parse(&account.external_key)?,
+            key: public_from(needed("key", account.key)?)?,
+            contacts: account.contacts,
         },
         Step::SetContacts(account) => ClientStep::SetContacts(account.contacts),
         Step::Deactivate(_) => ClientStep::Deactivate,
         Step::ChangeKey(key) => ClientStep::ChangeKey(public_from(key)?),
         Step::Order(order) => ClientStep::Order(ObjectId::parse(&order.id)?, contents_from(order)),
-        Step::DeactivateAuthorization(one) => ClientStep::DeactivateAuthorization(
-            ObjectId::parse(&one.order)?,
-            valid("position", one.position.try_into().ok())?,
+        Step::DeactivateAuthorization(authorization) => ClientStep::DeactivateAuthorization(
+            ObjectId::parse(&authorization.order)?,
+            valid("position", authorization.position.try_into().ok())?,
         ),
-        Step::Finalize(one) => ClientStep::Finalize {
-            order: ObjectId::parse(&one.order)?,
-            record: Box::new(record_from(needed("record", one.record)?)?),
-            chain: one.chain,
+        Step::Finalize(certificate) => ClientStep::Finalize {
+            order: ObjectId::parse(&certificate.order)?,
+            record: Box::new(record_from(needed("record", certificate.record)?)?),
+            chain: certificate.chain,
         },
     })
 }
@@ -125,8 +125,8 @@ fn step_from(step: Step) -> Result<ClientStep, CodecError> {
 /// Returns the snapshot records. Each object follows the one whose quota it counts against.
 pub(super) fn parts_of(acme: &Acme) -> impl Iterator<Item = stored::AcmePart> {
     let salt = acme.salt.iter().map(|salt| Part::Salt(salt.to_string()));
-    let spent = |id| acme.spent.get(id).map_or(&[][..], |spent| &spent.0);
-    let keys = acme.keys_after(None).map(move |key| Part::Key(key_to(key, spent(&key.id))));
+    let spent_nonces = |id| acme.spent.get(id).map_or(&[][..], |spent| &spent.0);
+    let keys = acme.keys_after(None).map(move |key| Part::Key(key_to(key, spent_nonces(&key.id))));
     let accounts = acme.accounts().map(|account| {
         Part::Account(stored::AcmeAccount {
             id: account.id.to_string(),

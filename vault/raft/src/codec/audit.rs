@@ -25,22 +25,22 @@ pub(super) fn step_to(step: &AuditChange) -> Stored {
     }
 }
 
-pub(super) fn publish_from(one: stored::AuditManager) -> Result<AuditChange, CodecError> {
-    let node = NodeId::parse(&one.node)?;
-    let reports = Box::new(reports_from(&one.chains)?);
-    Ok(AuditChange::Publish { node, keep_secs: one.keep_secs, reports })
+pub(super) fn publish_from(manager: stored::AuditManager) -> Result<AuditChange, CodecError> {
+    let node = NodeId::parse(&manager.node)?;
+    let reports = Box::new(reports_from(&manager.chains)?);
+    Ok(AuditChange::Publish { node, keep_secs: manager.keep_secs, reports })
 }
 
 /// Encodes the audit heads. Returns `None` if the cluster has no audit key and no published heads
 /// yet.
 pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
     let chain = |chain: &Chain| report_to(&Report { chain: *chain, earlier: Head::default() });
-    let managers = heads.managers.iter().map(|(node, one)| stored::AuditManager {
+    let managers = heads.managers.iter().map(|(node, published)| stored::AuditManager {
         node: node.to_string(),
-        keep_secs: one.keep_secs,
-        chains: one.chains.iter().map(chain).collect(),
-        raft_id: one.raft_id,
-        at: one.at.nanos(),
+        keep_secs: published.keep_secs,
+        chains: published.chains.iter().map(chain).collect(),
+        raft_id: published.raft_id,
+        at: published.at.nanos(),
     });
     (*heads != Heads::default()).then(|| stored::AuditHeads {
         key: heads.key.as_ref().map(sealed_to),
@@ -50,11 +50,11 @@ pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
 }
 
 pub(super) fn heads_from(heads: stored::AuditHeads) -> Result<Heads, CodecError> {
-    let managers = heads.managers.into_iter().map(|one| {
-        let stored::AuditManager { node, keep_secs, chains, raft_id, at } = one;
+    let managers = heads.managers.into_iter().map(|manager| {
+        let stored::AuditManager { node, keep_secs, chains, raft_id, at: timestamp } = manager;
         let chains = reports_from(&chains)?.map(|report| report.chain);
-        let at = Timestamp::from_nanos(at);
-        Ok((NodeId::parse(&node)?, PublishedHeads { raft_id, at, keep_secs, chains }))
+        let timestamp = Timestamp::from_nanos(timestamp);
+        Ok((NodeId::parse(&node)?, PublishedHeads { raft_id, at: timestamp, keep_secs, chains }))
     });
     Ok(Heads {
         key: heads.key.map(|key| sealed_from(Some(key))).transpose()?,
@@ -75,20 +75,20 @@ pub fn report_to(Report { chain, earlier }: &Report) -> stored::AuditChain {
     }
 }
 
-pub fn report_from(one: &stored::AuditChain) -> Option<Report> {
+pub fn report_from(stored: &stored::AuditChain) -> Option<Report> {
     let head = |number, digest: &[u8]| Some(Head { number, digest: digest.try_into().ok()? });
     let chain = Chain {
-        first: one.first,
-        first_at: Timestamp::from_nanos(one.first_at),
-        head: head(one.last, &one.digest)?,
-        broken_at: one.broken_at,
+        first: stored.first,
+        first_at: Timestamp::from_nanos(stored.first_at),
+        head: head(stored.last, &stored.digest)?,
+        broken_at: stored.broken_at,
     };
-    Some(Report { chain, earlier: head(one.earlier, &one.earlier_digest)? })
+    Some(Report { chain, earlier: head(stored.earlier, &stored.earlier_digest)? })
 }
 
-fn reports_from(all: &[stored::AuditChain]) -> Result<[Report; 3], CodecError> {
-    let reports: Option<Vec<Report>> = all.iter().map(report_from).collect();
-    reports.and_then(|all| all.try_into().ok()).ok_or(CodecError::Range { field: "chains" })
+fn reports_from(chains: &[stored::AuditChain]) -> Result<[Report; 3], CodecError> {
+    let reports: Option<Vec<Report>> = chains.iter().map(report_from).collect();
+    reports.and_then(|reports| reports.try_into().ok()).ok_or(CodecError::Range { field: "chains" })
 }
 
 fn finding_to(finding: &Finding) -> stored::AuditFinding {
@@ -100,21 +100,21 @@ fn finding_to(finding: &Finding) -> stored::AuditFinding {
     let node = finding.node.to_string();
     let hostname = finding.hostname.clone();
     let log = finding.log.name().to_owned();
-    let at = finding.at.nanos();
-    stored::AuditFinding { node, hostname, log, loss, number, at }
+    let timestamp = finding.at.nanos();
+    stored::AuditFinding { node, hostname, log, loss, number, at: timestamp }
 }
 
-fn finding_from(one: stored::AuditFinding) -> Result<Finding, CodecError> {
-    let loss = match one.loss {
-        1 => Loss::Cut(one.number),
-        2 => Loss::Rewritten(one.number),
-        3 => Loss::Dropped(one.number),
+fn finding_from(finding: stored::AuditFinding) -> Result<Finding, CodecError> {
+    let loss = match finding.loss {
+        1 => Loss::Cut(finding.number),
+        2 => Loss::Rewritten(finding.number),
+        3 => Loss::Dropped(finding.number),
         _ => return Err(CodecError::Range { field: "loss" }),
     };
-    let log = Log::parse(&one.log).ok_or(CodecError::Range { field: "log" })?;
-    let node = NodeId::parse(&one.node)?;
-    let at = Timestamp::from_nanos(one.at);
-    Ok(Finding { node, hostname: one.hostname, log, loss, at })
+    let log = Log::parse(&finding.log).ok_or(CodecError::Range { field: "log" })?;
+    let node = NodeId::parse(&finding.node)?;
+    let timestamp = Timestamp::from_nanos(finding.at);
+    Ok(Finding { node, hostname: finding.hostname, log, loss, at: timestamp })
 }
 
 #[cfg(test)]
@@ -126,13 +126,13 @@ mod tests {
     #[test]
     fn audit_heads_round_trip() {
         let node = NodeId::from_entropy([1; 17]);
-        let at = Timestamp::from_nanos(9);
+        let timestamp = Timestamp::from_nanos(9);
         let head = Head { number: 5, digest: [2; 32] };
-        let chain = Chain { first: 3, first_at: at, head, broken_at: 4 };
-        let finding = |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at };
+        let chain = Chain { first: 3, first_at: timestamp, head, broken_at: 4 };
+        let finding = |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at: timestamp };
         let heads = Heads {
             key: None,
-            managers: [(node, PublishedHeads { raft_id: 6, at, keep_secs: 7, chains: [chain; 3] })]
+            managers: [(node, PublishedHeads { raft_id: 6, at: timestamp, keep_secs: 7, chains: [chain; 3] })]
                 .into(),
             findings: [Loss::Cut(1), Loss::Rewritten(2), Loss::Dropped(3)].map(finding).into(),
         };

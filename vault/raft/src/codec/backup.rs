@@ -30,26 +30,26 @@ fn pending_from(pending: stored::PendingBackup) -> Result<PendingBackup, CodecEr
 }
 
 fn completed_to(completed: CompletedBackup) -> stored::CompletedBackup {
-    let CompletedBackup { node, at, index, bytes } = completed;
-    stored::CompletedBackup { node: node.to_string(), at: at.nanos(), index, bytes }
+    let CompletedBackup { node, at: timestamp, index, bytes } = completed;
+    stored::CompletedBackup { node: node.to_string(), at: timestamp.nanos(), index, bytes }
 }
 
 fn completed_from(completed: stored::CompletedBackup) -> Result<CompletedBackup, CodecError> {
     let node = NodeId::parse(&completed.node)?;
-    let at = Timestamp::from_nanos(completed.at);
-    Ok(CompletedBackup { node, at, index: completed.index, bytes: completed.bytes })
+    let timestamp = Timestamp::from_nanos(completed.at);
+    Ok(CompletedBackup { node, at: timestamp, index: completed.index, bytes: completed.bytes })
 }
 
 fn failed_to(failed: &FailedBackup) -> stored::BackupFailed {
-    let FailedBackup { node, at, reason, consecutive } = failed.clone();
-    stored::BackupFailed { node: node.to_string(), at: at.nanos(), reason, consecutive }
+    let FailedBackup { node, at: timestamp, reason, consecutive } = failed.clone();
+    stored::BackupFailed { node: node.to_string(), at: timestamp.nanos(), reason, consecutive }
 }
 
 fn failed_from(failed: stored::BackupFailed) -> Result<FailedBackup, CodecError> {
-    let stored::BackupFailed { node, at, reason, consecutive } = failed;
+    let stored::BackupFailed { node, at: timestamp, reason, consecutive } = failed;
     let node = NodeId::parse(&node)?;
-    let at = Timestamp::from_nanos(at);
-    Ok(FailedBackup { node, at, reason, consecutive })
+    let timestamp = Timestamp::from_nanos(timestamp);
+    Ok(FailedBackup { node, at: timestamp, reason, consecutive })
 }
 
 /// Encodes the backup state. Returns `None` if backups were never configured or requested, so that
@@ -101,8 +101,8 @@ pub(super) fn step_to(step: &BackupChange) -> Stored {
     }
 }
 
-pub(super) fn set_from(set: stored::SetBackups) -> Result<BackupChange, CodecError> {
-    Ok(BackupChange::Set(set.schedule.map(schedule_from).transpose()?))
+pub(super) fn set_from(command: stored::SetBackups) -> Result<BackupChange, CodecError> {
+    Ok(BackupChange::Set(command.schedule.map(schedule_from).transpose()?))
 }
 
 pub(super) fn ask_from(node: &str) -> Result<BackupChange, CodecError> {

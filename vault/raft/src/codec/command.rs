@@ -146,13 +146,13 @@ fn secret_action_to(action: &SecretAction) -> Stored {
             class: class_to(*class),
             versions: versions.iter().map(new_version_to).collect(),
         }),
-        SecretAction::Activate(class, all, canary) => activate_to(*class, all, *canary),
+        SecretAction::Activate(class, targets, canary) => activate_to(*class, targets, *canary),
         SecretAction::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
         SecretAction::Rotation(action) => Stored::Rotation(rotation::action_to(action)),
         SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::action_to(action)),
         SecretAction::Kv(action) => Stored::Kv(kv::action_to(action)),
         SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
-        SecretAction::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
+        SecretAction::DestroyVersion(class, destroy) => Stored::DestroyVersion(destroy_to(*class, destroy)),
         SecretAction::Update(class, update) => Stored::Update(update_to(*class, update)),
         SecretAction::Read(versions) => Stored::Read(versions_to(versions)),
     }
@@ -162,7 +162,7 @@ fn service_action_to(action: &ServiceAction) -> Stored {
     match action {
         ServiceAction::Create(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
         ServiceAction::Update(update) => Stored::UpdateService(service::update_to(update)),
-        ServiceAction::Rollback(id, seen) => service::rollback_to(*id, *seen),
+        ServiceAction::Rollback(id, expected) => service::rollback_to(*id, *expected),
         ServiceAction::Remove(id) => Stored::RemoveService(id.to_string()),
         ServiceAction::ChangeTasks(changes) => Stored::ChangeTasks(stored::ChangeTasks {
             changes: changes.iter().map(change_to).collect(),
@@ -171,9 +171,9 @@ fn service_action_to(action: &ServiceAction) -> Stored {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
-        ServiceAction::Registration(it) => Stored::Registration(registration::action_to(it)),
-        ServiceAction::ReportVolumes(id, it) => {
-            Stored::ReportVolumes(delivery::volumes_to(*id, it))
+        ServiceAction::Registration(action) => Stored::Registration(registration::action_to(action)),
+        ServiceAction::ReportVolumes(id, report) => {
+            Stored::ReportVolumes(delivery::volumes_to(*id, report))
         }
     }
 }
@@ -183,17 +183,17 @@ fn node_action_to(action: &NodeAction) -> Stored {
         NodeAction::Admit(node) => Stored::AdmitNode(node_to(node)),
         NodeAction::Renew(id, issued, proven) => node::renewal_to(*id, issued, *proven),
         NodeAction::RetireOldKeys(id, pin) => Stored::RetireOldKeys(node::proven_to(*id, *pin)),
-        NodeAction::DescribeManager(id, place) => {
-            Stored::DescribeManager(node::place_to(*id, place))
+        NodeAction::DescribeManager(id, description) => {
+            Stored::DescribeManager(node::place_to(*id, description))
         }
-        NodeAction::Describe(id, said) => Stored::DescribeNode(node::description_to(*id, said)),
+        NodeAction::Describe(id, description) => Stored::DescribeNode(node::description_to(*id, description)),
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
             Stored::Reenroll(node::reenroll_to(*id, *until_secs))
         }
-        NodeAction::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
+        NodeAction::ChangeSeat(id, raft_id, step) => Stored::ChangeSeat(seat::change_to(*id, *raft_id, *step)),
         NodeAction::Update(update) => Stored::UpdateNode(node::update_to(update)),
-        NodeAction::Confirm(id, known) => Stored::ConfirmNode(node::confirmation_to(*id, known)),
+        NodeAction::Confirm(id, attributes) => Stored::ConfirmNode(node::confirmation_to(*id, attributes)),
         NodeAction::Remove(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
         NodeAction::Report(reports) => Stored::ReportNodes(node::reports_to(reports)),
     }
@@ -215,16 +215,16 @@ fn keys_action_to(action: &KeysAction) -> Stored {
 
 fn cluster_action_to(action: &ClusterAction) -> Stored {
     match action {
-        ClusterAction::Create(first) => Stored::CreateCluster(stored::CreateCluster {
-            cluster: Some(cluster_to(&first.cluster)),
-            node: Some(node_to(&first.node)),
+        ClusterAction::Create(initial) => Stored::CreateCluster(stored::CreateCluster {
+            cluster: Some(cluster_to(&initial.cluster)),
+            node: Some(node_to(&initial.node)),
         }),
         ClusterAction::RaiseLevel(raise) => Stored::RaiseLevel(raise_to(raise)),
         ClusterAction::ForceNewCluster(id) => Stored::ForceNewCluster(id.to_string()),
         ClusterAction::RotateToken(role, sealed) => {
             Stored::RotateToken(node::token_to(*role, sealed))
         }
-        ClusterAction::CreateToken(new) => Stored::CreateToken(token::new_to(new)),
+        ClusterAction::CreateToken(new_token) => Stored::CreateToken(token::new_to(new_token)),
         ClusterAction::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
         ClusterAction::Configure(change) => Stored::Configure(super::settings::change_to(change)),
         ClusterAction::Backup(step) => backup::step_to(step),
@@ -253,29 +253,29 @@ fn volumes_from(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
     Ok(Action::Service(ServiceAction::ReportVolumes(node, Box::new(report))))
 }
 
-fn destroy_to(class: Class, one: &DestroyVersion) -> stored::DestroyVersion {
-    let DestroyVersion { id, number, is_forced } = one;
+fn destroy_to(class: Class, destroy: &DestroyVersion) -> stored::DestroyVersion {
+    let DestroyVersion { id, number, is_forced } = destroy;
     let class = class_to(class);
     let id = id.to_string();
     stored::DestroyVersion { class, id, number: *number, force: *is_forced }
 }
 
 fn activate_to(class: Class, targets: &[(ObjectId, VersionRef)], canary: u8) -> Stored {
-    let target = |(id, version): &(ObjectId, VersionRef)| stored::ActivateOne {
+    let convert = |(id, version): &(ObjectId, VersionRef)| stored::ActivateOne {
         id: id.to_string(),
         version: version.to_string(),
     };
-    let targets = targets.iter().map(target).collect();
+    let targets = targets.iter().map(convert).collect();
     Stored::Activate(stored::Activate { class: class_to(class), targets, canary: canary.into() })
 }
 
 fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
-    let target = |one: stored::ActivateOne| {
-        Ok((ObjectId::parse(&one.id)?, VersionRef::parse(&one.version)?))
+    let convert = |target: stored::ActivateOne| {
+        Ok((ObjectId::parse(&target.id)?, VersionRef::parse(&target.version)?))
     };
     Ok(Action::Secret(SecretAction::Activate(
         class_from(activate.class)?,
-        all(activate.targets, target)?,
+        all(activate.targets, convert)?,
         super::common::canary_from(activate.canary)?,
     )))
 }
@@ -297,53 +297,53 @@ fn raise_to(raise: &RaiseLevel) -> stored::RaiseLevel {
     stored::RaiseLevel { level: raise.level.0, version: raise.version.clone() }
 }
 
-fn autolock_from(set: stored::SetAutolock) -> Result<Option<Sealed>, CodecError> {
-    set.unlock_key.map(|key| sealed_from(Some(key))).transpose()
+fn autolock_from(change: stored::SetAutolock) -> Result<Option<Sealed>, CodecError> {
+    change.unlock_key.map(|key| sealed_from(Some(key))).transpose()
 }
 
 fn autolock_to(key: Option<&Sealed>) -> stored::SetAutolock {
     stored::SetAutolock { unlock_key: key.map(sealed_to) }
 }
 
-/// Decodes a command. Fails if it requires a feature level higher than `known`.
-pub(crate) fn from_stored(command: stored::Command, known: Level) -> Result<Command, CodecError> {
+/// Decodes a command. Fails if it requires a feature level higher than `supported`.
+pub(crate) fn from_stored(command: stored::Command, supported: Level) -> Result<Command, CodecError> {
     let raised_by = match &command.action {
         Some(Stored::RaiseLevel(raise)) => raise.version.as_str(),
         _ => "",
     };
     // Check the level first, because the other fields may only make sense at that level.
-    level_from(command.level, raised_by, known)?;
+    level_from(command.level, raised_by, supported)?;
     Ok(Command {
         at: Timestamp::from_nanos(command.at),
         era: command.era,
         request: request_from(&command.request)?,
         actor: command.actor.map(actor_from).transpose()?,
-        action: action_from(command.action.ok_or(CodecError::UnknownAction)?, known)?,
+        action: action_from(command.action.ok_or(CodecError::UnknownAction)?, supported)?,
     })
 }
 
-fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
+fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
     Ok(match action {
-        Stored::CreateCluster(first) => {
+        Stored::CreateCluster(initial) => {
             Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
-                cluster: cluster_from(needed("cluster", first.cluster)?)?,
-                node: needed_node(first.node)?,
+                cluster: cluster_from(needed("cluster", initial.cluster)?)?,
+                node: needed_node(initial.node)?,
             })))
         }
-        Stored::Create(create) => Action::Secret(SecretAction::Create(
-            class_from(create.class)?,
-            all(create.values, new_object_from)?,
+        Stored::Create(creation) => Action::Secret(SecretAction::Create(
+            class_from(creation.class)?,
+            all(creation.values, new_object_from)?,
         )),
-        Stored::Remove(one) => {
-            Action::Secret(SecretAction::Remove(class_from(one.class)?, ObjectId::parse(&one.id)?))
+        Stored::Remove(removal) => {
+            Action::Secret(SecretAction::Remove(class_from(removal.class)?, ObjectId::parse(&removal.id)?))
         }
         Stored::PurgeSecret(id) => Action::Secret(SecretAction::Purge(ObjectId::parse(&id)?)),
         Stored::ChangeTrash(change) => Action::Secret(trash::change_from(change)?),
         Stored::RenameSecret(rename) => Action::Secret(trash::rename_from(&rename)?),
         Stored::CopySecret(copy) => Action::Secret(trash::copy_from(copy)?),
-        Stored::Rotate(rotate) => Action::Secret(SecretAction::Rotate(
-            class_from(rotate.class)?,
-            all(rotate.versions, new_version_from)?,
+        Stored::Rotate(rotation) => Action::Secret(SecretAction::Rotate(
+            class_from(rotation.class)?,
+            all(rotation.versions, new_version_from)?,
         )),
         Stored::Acme(action) => Action::Acme(acme::action_from(action)?),
         Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
@@ -352,10 +352,10 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::Kv(action) => Action::Secret(SecretAction::Kv(kv::action_from(action)?)),
         Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => rollback_from(rollback)?,
-        Stored::EndCanary(end) => {
-            Action::Secret(SecretAction::EndCanary(delivery::decision_from(end)?))
+        Stored::EndCanary(decision) => {
+            Action::Secret(SecretAction::EndCanary(delivery::decision_from(decision)?))
         }
-        Stored::DestroyVersion(one) => destroy_from(one)?,
+        Stored::DestroyVersion(destroy) => destroy_from(destroy)?,
         Stored::Update(update) => {
             Action::Secret(SecretAction::Update(class_from(update.class)?, update_from(update)?))
         }
@@ -363,7 +363,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::UpdateService(update) => {
             Action::Service(ServiceAction::Update(service::update_from(update)?))
         }
-        Stored::RollbackService(one) => service::rollback_from(one)?,
+        Stored::RollbackService(rollback) => service::rollback_from(rollback)?,
         Stored::RemoveService(id) => Action::Service(ServiceAction::Remove(ServiceId::parse(&id)?)),
         Stored::ChangeTasks(changes) => {
             Action::Service(ServiceAction::ChangeTasks(all(changes.changes, change_from)?))
@@ -381,23 +381,23 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             Action::Keys(KeysAction::Reseal(all(reseal.values, resealed_from)?))
         }
         Stored::RaiseLevel(raise) => {
-            let level = level_from(raise.level, &raise.version, known)?;
+            let level = level_from(raise.level, &raise.version, supported)?;
             Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: raise.version }))
         }
         Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(node_from(node)?))),
         Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
         Stored::RetireOldKeys(proven) => node::proven_from(&proven)?,
-        Stored::DescribeManager(place) => node::place_from(place)?,
-        Stored::DescribeNode(said) => node::description_from(said)?,
+        Stored::DescribeManager(description) => node::place_from(description)?,
+        Stored::DescribeNode(description) => node::description_from(description)?,
         Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
-        Stored::Reenroll(one) => {
-            Action::Node(NodeAction::Reenroll(NodeId::parse(&one.id)?, one.until_secs))
+        Stored::Reenroll(reenrollment) => {
+            Action::Node(NodeAction::Reenroll(NodeId::parse(&reenrollment.id)?, reenrollment.until_secs))
         }
         Stored::ChangeSeat(change) => seat::change_from(change)?,
         Stored::UpdateNode(update) => Action::Node(NodeAction::Update(node::update_from(update)?)),
-        Stored::ConfirmNode(one) => node::confirmation_from(one)?,
-        Stored::RemoveNode(one) => {
-            Action::Node(NodeAction::Remove(NodeId::parse(&one.id)?, one.force))
+        Stored::ConfirmNode(confirmation) => node::confirmation_from(confirmation)?,
+        Stored::RemoveNode(removal) => {
+            Action::Node(NodeAction::Remove(NodeId::parse(&removal.id)?, removal.force))
         }
         Stored::ForceNewCluster(id) => {
             Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
@@ -405,17 +405,17 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::ReportNodes(reports) => {
             Action::Node(NodeAction::Report(all(reports.nodes, node::report_from)?))
         }
-        Stored::RotateToken(rotate) => Action::Cluster(ClusterAction::RotateToken(
-            role_from(rotate.role)?,
-            sealed_from(rotate.sealed)?,
+        Stored::RotateToken(rotation) => Action::Cluster(ClusterAction::RotateToken(
+            role_from(rotation.role)?,
+            sealed_from(rotation.sealed)?,
         )),
-        Stored::CreateToken(new) => {
-            Action::Cluster(ClusterAction::CreateToken(token::new_from(new)?))
+        Stored::CreateToken(new_token) => {
+            Action::Cluster(ClusterAction::CreateToken(token::new_from(new_token)?))
         }
         Stored::RevokeToken(id) => {
             Action::Cluster(ClusterAction::RevokeToken(TokenId::parse(&id)?))
         }
-        Stored::SetAutolock(set) => Action::Keys(KeysAction::SetAutolock(autolock_from(set)?)),
+        Stored::SetAutolock(change) => Action::Keys(KeysAction::SetAutolock(autolock_from(change)?)),
         Stored::RotateUnlockKey(key) => {
             Action::Keys(KeysAction::RotateUnlockKey(sealed_from(Some(key))?))
         }
@@ -427,7 +427,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
         Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
-        Stored::SetBackups(set) => Action::Cluster(ClusterAction::Backup(backup::set_from(set)?)),
+        Stored::SetBackups(change) => Action::Cluster(ClusterAction::Backup(backup::set_from(change)?)),
         Stored::RequestBackup(node) => {
             Action::Cluster(ClusterAction::Backup(backup::ask_from(&node)?))
         }
@@ -441,20 +441,20 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::SetTimeBack(to) => TimeChange::SetBack(Timestamp::from_nanos(to)).into(),
         Stored::EndHold(_) => TimeChange::EndHold.into(),
-        Stored::Webhook(one) => Action::Cluster(ClusterAction::Webhook(webhook::change_from(one)?)),
-        Stored::SetApiRoot(to) => {
-            Action::Cluster(ClusterAction::SetApiRoot(access::api_root_from(to.root)?, to.replaces))
+        Stored::Webhook(change) => Action::Cluster(ClusterAction::Webhook(webhook::change_from(change)?)),
+        Stored::SetApiRoot(change) => {
+            Action::Cluster(ClusterAction::SetApiRoot(access::api_root_from(change.root)?, change.replaces))
         }
-        Stored::Read(read) => Action::Secret(SecretAction::Read(versions_from(read)?)),
+        Stored::Read(versions) => Action::Secret(SecretAction::Read(versions_from(versions)?)),
     })
 }
 
-fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
-    let id = ObjectId::parse(&one.id)?;
-    let number = one.number;
-    let is_forced = one.force;
+fn destroy_from(destroy: stored::DestroyVersion) -> Result<Action, CodecError> {
+    let id = ObjectId::parse(&destroy.id)?;
+    let number = destroy.number;
+    let is_forced = destroy.force;
     Ok(Action::Secret(SecretAction::DestroyVersion(
-        class_from(one.class)?,
+        class_from(destroy.class)?,
         DestroyVersion { id, number, is_forced },
     )))
 }
@@ -462,9 +462,9 @@ fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
 /// Decodes every item, stopping at the first error.
 fn all<S, T>(
     stored: Vec<S>,
-    read: impl Fn(S) -> Result<T, CodecError>,
+    decode: impl Fn(S) -> Result<T, CodecError>,
 ) -> Result<Vec<T>, CodecError> {
-    stored.into_iter().map(read).collect()
+    stored.into_iter().map(decode).collect()
 }
 
 fn update_to(class: Class, update: &UpdateObject) -> stored::Update {
@@ -494,7 +494,7 @@ fn update_from(update: stored::Update) -> Result<UpdateObject, CodecError> {
 
 fn resealed_to(value: &Resealed) -> stored::Resealed {
     use stored::resealed::What;
-    let what = match value.what {
+    let location = match value.what {
         SealedAt::Version(class, id, number) => {
             let class = class_to(class);
             let id = id.to_string();
@@ -504,23 +504,23 @@ fn resealed_to(value: &Resealed) -> stored::Resealed {
         SealedAt::Root(generation) => What::Root(generation.0),
         SealedAt::Workload(id) => What::Workload(id.to_string()),
     };
-    stored::Resealed { what: Some(what), sealed: Some(sealed_to(&value.sealed)) }
+    stored::Resealed { what: Some(location), sealed: Some(sealed_to(&value.sealed)) }
 }
 
 fn resealed_from(value: stored::Resealed) -> Result<Resealed, CodecError> {
     use stored::resealed::What;
-    let what = match value.what.ok_or(CodecError::UnknownAction)? {
-        What::Version(at) => {
-            SealedAt::Version(class_from(at.class)?, ObjectId::parse(&at.id)?, at.number)
+    let location = match value.what.ok_or(CodecError::UnknownAction)? {
+        What::Version(version) => {
+            SealedAt::Version(class_from(version.class)?, ObjectId::parse(&version.id)?, version.number)
         }
         What::Root(generation) => SealedAt::Root(Generation(generation)),
         What::Workload(id) => SealedAt::Workload(ObjectId::parse(&id)?),
         What::Own(number) => {
-            let own = Kind::OWN.into_iter().find(|kind| u32::from(kind.number()) == number);
-            SealedAt::Own(own.ok_or(CodecError::Range { field: "kind" })?)
+            let kind = Kind::OWN.into_iter().find(|kind| u32::from(kind.number()) == number);
+            SealedAt::Own(kind.ok_or(CodecError::Range { field: "kind" })?)
         }
     };
-    Ok(Resealed { what, sealed: sealed_from(value.sealed)? })
+    Ok(Resealed { what: location, sealed: sealed_from(value.sealed)? })
 }
 
 fn request_from(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
@@ -534,15 +534,15 @@ fn request_from(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
 fn change_to(change: &TaskChange) -> stored::TaskChange {
     use stored::task_change::Change;
     let change = match change {
-        TaskChange::Create(new) => Change::Create(service::new_task_to(new)),
+        TaskChange::Create(task) => Change::Create(service::new_task_to(task)),
         TaskChange::Desire(id, state) => {
             Change::Desire(stored::DesireTask { id: id.to_string(), state: state.number() })
         }
         TaskChange::EndDrain(id) => Change::EndDrain(id.to_string()),
         TaskChange::Forget(id) => Change::Forget(id.to_string()),
         TaskChange::Orphan(id) => Change::Orphan(id.to_string()),
-        TaskChange::UpdateTransition(id, since, turn) => {
-            Change::Turn(service::turn_to(*id, *since, *turn))
+        TaskChange::UpdateTransition(id, since, transition) => {
+            Change::Turn(service::turn_to(*id, *since, *transition))
         }
     };
     stored::TaskChange { change: Some(change) }
@@ -558,7 +558,7 @@ fn change_from(change: stored::TaskChange) -> Result<TaskChange, CodecError> {
         Change::EndDrain(id) => TaskChange::EndDrain(TaskId::parse(&id)?),
         Change::Forget(id) => TaskChange::Forget(TaskId::parse(&id)?),
         Change::Orphan(id) => TaskChange::Orphan(TaskId::parse(&id)?),
-        Change::Turn(turn) => service::turn_from(turn)?,
+        Change::Turn(transition) => service::turn_from(transition)?,
     })
 }
 

@@ -7,7 +7,7 @@ use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::{Class, Meta};
-use coffer_core::service::task::{HeldVersion, TaskState, TaskStatus};
+use coffer_core::service::task::{TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use prost::bytes::Bytes;
@@ -125,11 +125,11 @@ pub(super) fn state_from(number: i32) -> Result<TaskState, CodecError> {
 }
 
 pub(super) fn versions_to(versions: &[(ObjectId, u32)]) -> stored::Rotated {
-    let one =
+    let to_stored =
         |(id, number): &(ObjectId, u32)| stored::RotatedOne { id: id.to_string(), number: *number };
-    stored::Rotated { versions: versions.iter().map(one).collect() }
+    stored::Rotated { versions: versions.iter().map(to_stored).collect() }
 }
 
-pub(super) fn versions_from(all: stored::Rotated) -> Result<Vec<(ObjectId, u32)>, CodecError> {
-    all.versions.into_iter().map(|one| Ok((ObjectId::parse(&one.id)?, one.number))).collect()
+pub(super) fn versions_from(rotated: stored::Rotated) -> Result<Vec<(ObjectId, u32)>, CodecError> {
+    rotated.versions.into_iter().map(|version| Ok((ObjectId::parse(&version.id)?, version.number))).collect()
 }

@@ -4,15 +4,13 @@
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use coffer_core::service::volume::{
-    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    VolumeReport,
 };
 use coffer_core::state::command::RolledBack;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored::canary_outcome::Result as StoredResult;
-use coffer_proto::stored::volume_use::Restart as StoredRestart;
-use coffer_proto::{bound, stored};
+use coffer_proto::stored;
 use coffer_service_spec::volume_report::{report_from, report_to};
-use prost::Message as _;
 
 use super::common::{class_from, class_to, versions_from, versions_to};
 use super::{CodecError, needed};
@@ -25,11 +23,11 @@ pub(super) fn decision_to(decision: &Decision) -> stored::EndCanary {
     }
 }
 
-pub(super) fn decision_from(end: stored::EndCanary) -> Result<Box<Decision>, CodecError> {
+pub(super) fn decision_from(decision: stored::EndCanary) -> Result<Box<Decision>, CodecError> {
     Ok(Box::new(Decision {
-        class: class_from(end.class)?,
-        targets: versions_from(needed("targets", end.targets)?)?,
-        failure: end.failure.map(failure_from),
+        class: class_from(decision.class)?,
+        targets: versions_from(needed("targets", decision.targets)?)?,
+        failure: decision.failure.map(failure_from),
     }))
 }
 
@@ -58,17 +56,17 @@ pub(super) fn canary_to(id: ObjectId, outcome: &CanaryOutcome) -> stored::Canary
 }
 
 pub(super) fn canary_from(
-    one: stored::CanaryOutcome,
+    outcome: stored::CanaryOutcome,
 ) -> Result<(ObjectId, CanaryOutcome), CodecError> {
-    let result = match needed("result", one.result)? {
+    let result = match needed("result", outcome.result)? {
         StoredResult::Passed(_) => CanaryResult::Passed,
         StoredResult::Failed(failure) => CanaryResult::Failed(failure_from(failure)),
         StoredResult::Aborted(_) => CanaryResult::Aborted,
     };
-    let [started_at, ended_at] = [one.started_at, one.ended_at].map(Timestamp::from_nanos);
+    let [started_at, ended_at] = [outcome.started_at, outcome.ended_at].map(Timestamp::from_nanos);
     Ok((
-        ObjectId::parse(&one.id)?,
-        CanaryOutcome { version: one.version, started_at, ended_at, result },
+        ObjectId::parse(&outcome.id)?,
+        CanaryOutcome { version: outcome.version, started_at, ended_at, result },
     ))
 }
 
@@ -82,17 +80,17 @@ pub(super) fn rolled_back_to(steps: &[RolledBack]) -> stored::RolledBack {
     stored::RolledBack { steps: steps.iter().map(step).collect() }
 }
 
-pub(super) fn rolled_back_from(all: stored::RolledBack) -> Result<Vec<RolledBack>, CodecError> {
+pub(super) fn rolled_back_from(rolled_back: stored::RolledBack) -> Result<Vec<RolledBack>, CodecError> {
     let step = |stored::RolledBackOne { id, from, to, was_canary }| {
         Ok(RolledBack { id: ObjectId::parse(&id)?, from, to, was_canary })
     };
-    all.steps.into_iter().map(step).collect()
+    rolled_back.steps.into_iter().map(step).collect()
 }
 
 pub(super) fn volumes_to(node: NodeId, report: &VolumeReport) -> stored::NodeVolumes {
     stored::NodeVolumes { node: node.to_string(), report: Some(report_to(report)) }
 }
 
-pub(super) fn volumes_from(one: stored::NodeVolumes) -> Result<(NodeId, VolumeReport), CodecError> {
-    Ok((NodeId::parse(&one.node)?, report_from(needed("report", one.report)?)?))
+pub(super) fn volumes_from(volumes: stored::NodeVolumes) -> Result<(NodeId, VolumeReport), CodecError> {
+    Ok((NodeId::parse(&volumes.node)?, report_from(needed("report", volumes.report)?)?))
 }

@@ -27,10 +27,10 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
         KvAction::Put(put) => {
             let sealed = Some(sealed_to(&put.sealed));
             let fields = put.form.to_stored();
-            let origin = put.origin.map(|one| stored::KvOrigin {
-                created_at: one.created_at.nanos(),
-                deleted_at: one.deleted_at.map(Timestamp::nanos),
-                is_destroyed: one.is_destroyed,
+            let origin = put.origin.map(|origin| stored::KvOrigin {
+                created_at: origin.created_at.nanos(),
+                deleted_at: origin.deleted_at.map(Timestamp::nanos),
+                is_destroyed: origin.is_destroyed,
             });
             (
                 Some(&put.key),
@@ -52,7 +52,7 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
             (Some(key), variant(stored::KvNumbers { numbers: numbers.clone() }))
         }
         KvAction::Configure(key, rules, labels) => {
-            let labels = labels.as_ref().map(|one| stored::Labels { labels: one.as_map().clone() });
+            let labels = labels.as_ref().map(|labels| stored::Labels { labels: labels.as_map().clone() });
             (
                 Some(key),
                 Stored::Configure(stored::KvConfigure { rules: Some(change_to(*rules)), labels }),
@@ -94,33 +94,33 @@ pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecErr
     };
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Put(stored::KvPut { number, sealed, fields, cas, origin }) => {
-            let origin = origin.map(|one| Origin {
-                created_at: Timestamp::from_nanos(one.created_at),
-                deleted_at: one.deleted_at.map(Timestamp::from_nanos),
-                is_destroyed: one.is_destroyed,
+            let origin = origin.map(|origin| Origin {
+                created_at: Timestamp::from_nanos(origin.created_at),
+                deleted_at: origin.deleted_at.map(Timestamp::from_nanos),
+                is_destroyed: origin.is_destroyed,
             });
             let sealed = sealed_from(sealed)?;
             let form = form_from(fields)?;
             KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas, origin }))
         }
-        Stored::Delete(one) => KvAction::Mark(key()?, Mark::Delete, one.numbers),
-        Stored::Undelete(one) => KvAction::Mark(key()?, Mark::Undelete, one.numbers),
-        Stored::Destroy(one) => KvAction::Mark(key()?, Mark::Destroy, one.numbers),
-        Stored::Configure(one) => {
-            let labels = one.labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-            KvAction::Configure(key()?, change_from(one.rules)?, labels)
+        Stored::Delete(versions) => KvAction::Mark(key()?, Mark::Delete, versions.numbers),
+        Stored::Undelete(versions) => KvAction::Mark(key()?, Mark::Undelete, versions.numbers),
+        Stored::Destroy(versions) => KvAction::Mark(key()?, Mark::Destroy, versions.numbers),
+        Stored::Configure(change) => {
+            let labels = change.labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
+            KvAction::Configure(key()?, change_from(change.rules)?, labels)
         }
         Stored::Remove(_) => KvAction::Remove(key()?),
-        Stored::ConfigureMount(one) => KvAction::ConfigureMount(MountChange {
-            name: name_from(&one.name)?,
-            is_new: one.is_new,
-            description: one.description,
-            rules: change_from(one.rules)?,
-            refresh_secs: one.refresh_secs,
+        Stored::ConfigureMount(change) => KvAction::ConfigureMount(MountChange {
+            name: name_from(&change.name)?,
+            is_new: change.is_new,
+            description: change.description,
+            rules: change_from(change.rules)?,
+            refresh_secs: change.refresh_secs,
         }),
-        Stored::Unmount(one) => {
-            let ids = one.ids.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
-            KvAction::Unmount(name_from(&one.name)?, ids)
+        Stored::Unmount(unmount) => {
+            let ids = unmount.ids.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
+            KvAction::Unmount(name_from(&unmount.name)?, ids)
         }
     })
 }
@@ -171,21 +171,21 @@ pub(super) fn restore_mount(
 }
 
 pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
-    let times = |all: &BTreeMap<u32, Timestamp>| {
-        all.iter().map(|(number, at)| (*number, at.nanos())).collect()
+    let convert_times = |by_version: &BTreeMap<u32, Timestamp>| {
+        by_version.iter().map(|(number, time)| (*number, time.nanos())).collect()
     };
     stored::Lifecycle {
         rotation: lifecycle.rotation.as_deref().map(rotation_to),
         cas_required: lifecycle.rules.cas_required,
         delete_after_secs: lifecycle.rules.delete_after_secs,
-        expiry_dates: times(&lifecycle.expiry.dates),
+        expiry_dates: convert_times(&lifecycle.expiry.dates),
         max_age_secs: lifecycle.expiry.max_age_secs,
         warn_secs: lifecycle.expiry.warn_secs,
         canary_started_at: lifecycle.canary_started_at.map(Timestamp::nanos),
         created_index: lifecycle.key.created_index,
         flags: lifecycle.key.flags,
-        deleted: times(&lifecycle.deleted),
-        destroyed: times(&lifecycle.destroyed),
+        deleted: convert_times(&lifecycle.deleted),
+        destroyed: convert_times(&lifecycle.destroyed),
     }
 }
 
@@ -203,12 +203,12 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
         created_index,
         flags,
     } = lifecycle;
-    let times = |all: BTreeMap<u32, u64>| {
-        all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
+    let convert_times = |by_version: BTreeMap<u32, u64>| {
+        by_version.into_iter().map(|(number, time)| (number, Timestamp::from_nanos(time))).collect()
     };
     let rules = WriteRules { cas_required, delete_after_secs };
     let rotation = rotation.map(rotation_from).transpose()?.map(Into::into);
-    let expiry = Expiry { dates: times(expiry_dates), max_age_secs, warn_secs };
+    let expiry = Expiry { dates: convert_times(expiry_dates), max_age_secs, warn_secs };
     let canary_started_at = canary_started_at.map(Timestamp::from_nanos);
     Ok(Lifecycle {
         rotation,
@@ -216,7 +216,7 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
         expiry,
         canary_started_at,
         key: KeyAttributes { created_index, flags },
-        deleted: times(deleted),
-        destroyed: times(destroyed),
+        deleted: convert_times(deleted),
+        destroyed: convert_times(destroyed),
     })
 }

@@ -87,39 +87,39 @@ fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError>
     })
 }
 
-fn confirmed_to(known: &ConfirmedAttributes) -> stored::Confirmed {
-    stored::Confirmed { hostname: known.hostname.clone(), labels: known.labels.as_map().clone() }
+fn confirmed_to(attributes: &ConfirmedAttributes) -> stored::Confirmed {
+    stored::Confirmed { hostname: attributes.hostname.clone(), labels: attributes.labels.as_map().clone() }
 }
 
-fn confirmed_from(known: stored::Confirmed) -> Result<ConfirmedAttributes, CodecError> {
-    Ok(ConfirmedAttributes { hostname: known.hostname, labels: Labels::parse(known.labels)? })
+fn confirmed_from(attributes: stored::Confirmed) -> Result<ConfirmedAttributes, CodecError> {
+    Ok(ConfirmedAttributes { hostname: attributes.hostname, labels: Labels::parse(attributes.labels)? })
 }
 
-pub(super) fn confirmation_to(id: NodeId, known: &ConfirmedAttributes) -> stored::ConfirmNode {
-    stored::ConfirmNode { id: id.to_string(), known: Some(confirmed_to(known)) }
+pub(super) fn confirmation_to(id: NodeId, attributes: &ConfirmedAttributes) -> stored::ConfirmNode {
+    stored::ConfirmNode { id: id.to_string(), known: Some(confirmed_to(attributes)) }
 }
 
-pub(super) fn confirmation_from(one: stored::ConfirmNode) -> Result<Action, CodecError> {
-    let known = confirmed_from(needed("confirmation", one.known)?)?;
-    Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&one.id)?, known)))
+pub(super) fn confirmation_from(confirmation: stored::ConfirmNode) -> Result<Action, CodecError> {
+    let attributes = confirmed_from(needed("confirmation", confirmation.known)?)?;
+    Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&confirmation.id)?, attributes)))
 }
 
-pub(super) fn description_to(id: NodeId, said: &WorkerDescription) -> stored::DescribeNode {
+pub(super) fn description_to(id: NodeId, description: &WorkerDescription) -> stored::DescribeNode {
     stored::DescribeNode {
         id: id.to_string(),
-        hostname: said.hostname.clone(),
-        engine_version: said.engine_version.clone(),
-        level: level_to(said.level),
-        machine: machine_to(&said.machine),
+        hostname: description.hostname.clone(),
+        engine_version: description.engine_version.clone(),
+        level: level_to(description.level),
+        machine: machine_to(&description.machine),
     }
 }
 
-pub(super) fn description_from(said: stored::DescribeNode) -> Result<Action, CodecError> {
-    let stored::DescribeNode { id, hostname, engine_version, level, machine } = said;
+pub(super) fn description_from(description: stored::DescribeNode) -> Result<Action, CodecError> {
+    let stored::DescribeNode { id, hostname, engine_version, level, machine } = description;
     let level = advertised(level);
     let machine = machine_from(machine)?;
-    let said = WorkerDescription { hostname, engine_version, level, machine };
-    Ok(Action::Node(NodeAction::Describe(NodeId::parse(&id)?, Box::new(said))))
+    let description = WorkerDescription { hostname, engine_version, level, machine };
+    Ok(Action::Node(NodeAction::Describe(NodeId::parse(&id)?, Box::new(description))))
 }
 
 pub(super) fn node_to(node: &Node) -> stored::Node {
@@ -211,8 +211,8 @@ pub(super) fn proven_from(proven: &stored::RetireOldKeys) -> Result<Action, Code
     Ok(Action::Node(NodeAction::RetireOldKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
 }
 
-pub(super) fn place_to(id: NodeId, place: &ManagerDescription) -> stored::DescribeManager {
-    let ManagerDescription { addr, hostname, engine_version, level, machine } = place.clone();
+pub(super) fn place_to(id: NodeId, description: &ManagerDescription) -> stored::DescribeManager {
+    let ManagerDescription { addr, hostname, engine_version, level, machine } = description.clone();
     let level = level_to(level);
     let machine = machine.as_ref().and_then(machine_to);
     stored::DescribeManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
@@ -222,12 +222,12 @@ pub(super) fn reenroll_to(id: NodeId, until_secs: u64) -> stored::Reenroll {
     stored::Reenroll { id: id.to_string(), until_secs }
 }
 
-pub(super) fn place_from(place: stored::DescribeManager) -> Result<Action, CodecError> {
-    let stored::DescribeManager { id, addr, hostname, engine_version, level, machine } = place;
+pub(super) fn place_from(description: stored::DescribeManager) -> Result<Action, CodecError> {
+    let stored::DescribeManager { id, addr, hostname, engine_version, level, machine } = description;
     let machine = machine.map(|machine| machine_from(Some(machine))).transpose()?;
     let level = advertised(level);
-    let place = ManagerDescription { addr, hostname, engine_version, level, machine };
-    Ok(Action::Node(NodeAction::DescribeManager(NodeId::parse(&id)?, place)))
+    let description = ManagerDescription { addr, hostname, engine_version, level, machine };
+    Ok(Action::Node(NodeAction::DescribeManager(NodeId::parse(&id)?, description)))
 }
 
 pub(super) fn update_to(update: &NodeUpdate) -> stored::UpdateNode {

@@ -53,16 +53,16 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
         let Revoked { at_secs, expiry_secs } = revoked;
         Record::Revoked(stored::Revoked { serial: serial.to_vec(), at_secs, expiry_secs })
     });
-    let of = |class| {
+    let objects_of = |class| {
         let objects = state.of_class(class).iter();
         objects.map(move |object| Record::Value(versioned_to(class, object)))
     };
     let deleted = state.trash().oldest_first().map(trash::deleted_to).map(Record::DeletedSecret);
-    let values = of(Class::Secret).chain(of(Class::Config)).chain(deleted);
+    let values = objects_of(Class::Secret).chain(objects_of(Class::Config)).chain(deleted);
     let drivers = state.drivers();
     let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
     let canaries = state.canary_outcomes();
-    let canaries = canaries.map(|(id, one)| Record::CanaryOutcome(delivery::canary_to(id, one)));
+    let canaries = canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::canary_to(id, outcome)));
     let authors = state.canary_authors().map(|(id, subject)| {
         Record::CanaryAuthor(stored::CanaryAuthor {
             id: id.to_string(),
@@ -78,19 +78,19 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
         Record::Request(stored::Request { id: id.to_vec(), outcome: Some(outcome_to(outcome)) })
     });
     let identity = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
-    let all = identity.chain(issued).chain(revoked).chain(values).chain(services);
-    let all = all.chain(workload::parts_of(state.workload()).map(Record::Workload));
-    let all = all.chain(acme::parts_of(state.acme()).map(Record::Acme));
-    let all = all.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
-    let instances = state.registrations().iter().map(|one| registration::record_to(one));
-    let all = all.chain(instances.map(Record::Registration));
-    let all = all.chain(state.time_history().gaps.iter().flat_map(|gap| {
+    let records = identity.chain(issued).chain(revoked).chain(values).chain(services);
+    let records = records.chain(workload::parts_of(state.workload()).map(Record::Workload));
+    let records = records.chain(acme::parts_of(state.acme()).map(Record::Acme));
+    let records = records.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
+    let instances = state.registrations().iter().map(|registration| registration::record_to(registration));
+    let records = records.chain(instances.map(Record::Registration));
+    let records = records.chain(state.time_history().gaps.iter().flat_map(|gap| {
         let expiries =
             gap.earlier_expiries.iter().map(|until| Record::ExpiryBeforeGap(until.nanos()));
         let gap = stored::Gap { from: gap.from.nanos(), to: gap.to.nanos() };
         std::iter::once(Record::Gap(gap)).chain(expiries)
     }));
-    all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
+    records.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
 /// Decodes one snapshot record.
@@ -151,21 +151,21 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Driver(driver) => {
             state.driver(ObjectId::parse(&driver.id)?, driver_from(&driver)?);
         }
-        Record::CanaryOutcome(one) => {
-            let (id, outcome) = delivery::canary_from(one)?;
+        Record::CanaryOutcome(outcome) => {
+            let (id, outcome) = delivery::canary_from(outcome)?;
             state.canary_outcome(id, outcome);
         }
-        Record::CanaryAuthor(one) => {
-            let subject = SubjectName::parse(&one.subject);
+        Record::CanaryAuthor(author) => {
+            let subject = SubjectName::parse(&author.subject);
             let subject = subject.map_err(|_| CodecError::Range { field: "author" })?;
-            state.canary_author(ObjectId::parse(&one.id)?, subject);
+            state.canary_author(ObjectId::parse(&author.id)?, subject);
         }
-        Record::Volumes(one) => {
-            let (node, report) = delivery::volumes_from(one)?;
+        Record::Volumes(volumes) => {
+            let (node, report) = delivery::volumes_from(volumes)?;
             state.volume_report(node, report);
         }
         Record::Service(service) => state.service(service_from(service)?),
-        Record::Registration(one) => state.registration(registration::record_from(one)?),
+        Record::Registration(registration) => state.registration(registration::record_from(registration)?),
         Record::Task(task) => state.task(task_from(task)?),
         Record::Request(request) => {
             let id = request.id.as_slice().try_into();
@@ -176,11 +176,11 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Acme(part) => acme::restore(part, state.acme())?,
         Record::Mount(mount) => kv::restore_mount(mount, state)?,
         Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
-        Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
-        Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
-        Record::Issuer(one) => state.policy().put_issuer(access::issuer_from(one)?),
-        Record::ProgramSession(one) => access::restore_session(state.policy(), one)?,
-        Record::AccessRequest(one) => state.policy().put_request(access::request_from(one)?),
+        Record::Identity(identity) => state.policy().put_identity(access::identity_from(identity)?),
+        Record::Binding(binding) => state.policy().put_binding(access::binding_from(binding)?),
+        Record::Issuer(issuer) => state.policy().put_issuer(access::issuer_from(issuer)?),
+        Record::ProgramSession(session) => access::restore_session(state.policy(), session)?,
+        Record::AccessRequest(request) => state.policy().put_request(access::request_from(request)?),
         Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::Gap(gap) => state.time_history().gaps.push(Gap {
             from: Timestamp::from_nanos(gap.from),
@@ -214,12 +214,12 @@ fn restore_start(
     state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));
     state.catalog_index(start.catalog_index);
     state.key_deletion_index(start.key_deletion_index);
-    let since = |index: u64| Some(index).filter(|index| *index != 0);
+    let non_zero = |index: u64| Some(index).filter(|index| *index != 0);
     let pending_actions = PendingActions {
-        key_after_loss: since(start.key_after_loss),
-        key_after_lock: since(start.key_after_lock),
-        manager_token: since(start.manager_token),
-        root_rotation: since(start.root_rotation),
+        key_after_loss: non_zero(start.key_after_loss),
+        key_after_lock: non_zero(start.key_after_lock),
+        manager_token: non_zero(start.manager_token),
+        root_rotation: non_zero(start.root_rotation),
     };
     state.pending_actions(digest_from(&start.key_digest)?, pending_actions);
     Ok(())
@@ -290,10 +290,10 @@ pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
         fields: version.form.to_stored(),
     });
     let tags = object.tags.iter().map(|(label, number)| (label.to_string(), number));
-    let moves = object.versions.moves().iter().map(|one| stored::Move {
-        label: one.label.to_string(),
-        number: one.number,
-        index: one.index,
+    let moves = object.versions.moves().iter().map(|label_move| stored::Move {
+        label: label_move.label.to_string(),
+        number: label_move.number,
+        index: label_move.index,
     });
     stored::Value {
         id: object.id.to_string(),
@@ -323,8 +323,8 @@ pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecErr
     });
     let tags = value.tags.into_iter();
     let tags = tags.map(|(label, number)| Ok((VersionLabel::parse(&label)?, number)));
-    let moves = value.moves.into_iter().map(|one| {
-        let stored::Move { label, number, index } = one;
+    let moves = value.moves.into_iter().map(|label_move| {
+        let stored::Move { label, number, index } = label_move;
         Ok(Move { label: VersionLabel::parse(&label)?, number, index })
     });
     let mut object = Versioned {

@@ -49,13 +49,13 @@ const KINDS: [(ObjectKind, u32); 6] = [
 ];
 
 fn kind_to(kind: ObjectKind) -> u32 {
-    let found = KINDS.into_iter().find(|(known, _)| *known == kind);
-    found.expect("every kind has a number").1
+    let row = KINDS.into_iter().find(|(candidate, _)| *candidate == kind);
+    row.expect("every kind has a number").1
 }
 
 fn kind_from(number: u32) -> Result<ObjectKind, CodecError> {
-    let found = KINDS.into_iter().find(|(_, known)| *known == number);
-    found.map(|(kind, _)| kind).ok_or(CodecError::Range { field: "object kind" })
+    let row = KINDS.into_iter().find(|(_, candidate)| *candidate == number);
+    row.map(|(kind, _)| kind).ok_or(CodecError::Range { field: "object kind" })
 }
 
 fn object_to(kind: ObjectKind, text: &str, matches: usize) -> stored::ObjectRefusal {
@@ -67,11 +67,11 @@ fn version_to(
     kind: ObjectKind,
     name: &SecretName,
     version: impl ToString,
-    why: &str,
+    reason: &str,
 ) -> stored::VersionRefusal {
     let name = name.to_string();
     let version = version.to_string();
-    stored::VersionRefusal { kind: kind_to(kind), name, version, why: why.to_owned() }
+    stored::VersionRefusal { kind: kind_to(kind), name, version, why: reason.to_owned() }
 }
 
 fn refusal_to(refusal: &Refusal) -> stored::Refusal {
@@ -96,10 +96,10 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             let nodes = nodes.clone();
             StoredRefusal::AmbiguousNode(stored::AmbiguousNode { reference, nodes })
         }
-        Refusal::RootOnly { what } => StoredRefusal::RootOnly(what.clone()),
+        Refusal::RootOnly { what: operation } => StoredRefusal::RootOnly(operation.clone()),
         Refusal::InUse { kind, name, services } => in_use_to(*kind, name, services, None),
-        Refusal::BreaksGrants { kind, name, why, services } => {
-            in_use_to(*kind, name, services, Some(why.clone()))
+        Refusal::BreaksGrants { kind, name, why: reason, services } => {
+            in_use_to(*kind, name, services, Some(reason.clone()))
         }
         Refusal::GrantedSecretsMissing { names } => {
             StoredRefusal::GrantedSecretsMissing(stored::Names { names: names.clone() })
@@ -111,8 +111,8 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::NoVersion(version_to(*kind, name, version, ""))
         }
         Refusal::NoPrevious { kind, name } => StoredRefusal::NoPrevious(named_to(*kind, name)),
-        Refusal::VersionNeeded { kind, name, number, why } => {
-            StoredRefusal::VersionNeeded(version_to(*kind, name, number, why))
+        Refusal::VersionNeeded { kind, name, number, why: reason } => {
+            StoredRefusal::VersionNeeded(version_to(*kind, name, number, reason))
         }
         Refusal::VersionHeld { kind, name, number, holders, others } => {
             let kind = kind_to(*kind);
@@ -151,20 +151,20 @@ fn in_use_to(
     kind: ObjectKind,
     name: &SecretName,
     services: &[String],
-    why: Option<String>,
+    reason: Option<String>,
 ) -> StoredRefusal {
     let kind = kind_to(kind);
     let name = name.to_string();
     let services = services.to_vec();
-    StoredRefusal::InUse(stored::InUse { kind, name, services, why })
+    StoredRefusal::InUse(stored::InUse { kind, name, services, why: reason })
 }
 
-fn in_use_from(used: stored::InUse) -> Result<Refusal, CodecError> {
-    let kind = kind_from(used.kind)?;
-    let name = SecretName::parse_stored(&used.name)?;
-    Ok(match used.why {
-        Some(why) => Refusal::BreaksGrants { kind, name, why, services: used.services },
-        None => Refusal::InUse { kind, name, services: used.services },
+fn in_use_from(in_use: stored::InUse) -> Result<Refusal, CodecError> {
+    let kind = kind_from(in_use.kind)?;
+    let name = SecretName::parse_stored(&in_use.name)?;
+    Ok(match in_use.why {
+        Some(reason) => Refusal::BreaksGrants { kind, name, why: reason, services: in_use.services },
+        None => Refusal::InUse { kind, name, services: in_use.services },
     })
 }
 
@@ -181,42 +181,42 @@ fn size_from(field: &'static str, stored: u64) -> Result<usize, CodecError> {
 }
 
 fn holders_to(holders: &[HolderName]) -> Vec<stored::HolderName> {
-    let holder =
-        |one: &HolderName| stored::HolderName { service: one.service.clone(), tasks: one.tasks };
-    holders.iter().map(holder).collect()
+    let convert =
+        |holder: &HolderName| stored::HolderName { service: holder.service.clone(), tasks: holder.tasks };
+    holders.iter().map(convert).collect()
 }
 
-fn held_from(held: stored::HeldRefusal) -> Result<Refusal, CodecError> {
-    let holder = |one: stored::HolderName| {
-        let stored::HolderName { service, tasks } = one;
+fn held_from(details: stored::HeldRefusal) -> Result<Refusal, CodecError> {
+    let convert = |holder: stored::HolderName| {
+        let stored::HolderName { service, tasks } = holder;
         HolderName { service, tasks }
     };
     Ok(Refusal::VersionHeld {
-        kind: kind_from(held.kind)?,
-        name: SecretName::parse_stored(&held.name)?,
-        number: held.number,
-        holders: held.holders.into_iter().map(holder).collect(),
-        others: held.others,
+        kind: kind_from(details.kind)?,
+        name: SecretName::parse_stored(&details.name)?,
+        number: details.number,
+        holders: details.holders.into_iter().map(convert).collect(),
+        others: details.others,
     })
 }
 
-fn needed_from(one: stored::VersionRefusal) -> Result<Refusal, CodecError> {
+fn needed_from(details: stored::VersionRefusal) -> Result<Refusal, CodecError> {
     Ok(Refusal::VersionNeeded {
-        kind: kind_from(one.kind)?,
-        name: SecretName::parse_stored(&one.name)?,
-        number: one.version.parse().map_err(|_| CodecError::Range { field: "version" })?,
-        why: one.why,
+        kind: kind_from(details.kind)?,
+        name: SecretName::parse_stored(&details.name)?,
+        number: details.version.parse().map_err(|_| CodecError::Range { field: "version" })?,
+        why: details.why,
     })
 }
 
-fn alike_from(one: stored::AmbiguousNode) -> Refusal {
-    let stored::AmbiguousNode { reference, nodes } = one;
+fn alike_from(details: stored::AmbiguousNode) -> Refusal {
+    let stored::AmbiguousNode { reference, nodes } = details;
     Refusal::AmbiguousNode { reference, nodes }
 }
 
 fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
-    let name = SecretName::parse;
-    let node = NodeId::parse;
+    let parse_name = SecretName::parse;
+    let parse_node = NodeId::parse;
     Ok(match refusal.refusal.ok_or(CodecError::UnknownAction)? {
         StoredRefusal::ClusterExists(_) => Refusal::ClusterExists,
         StoredRefusal::NoCluster(_) => Refusal::NoCluster,
@@ -237,47 +237,47 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             reference: object.text,
             matches: size_from("matches", object.matches)?,
         },
-        StoredRefusal::AmbiguousNode(one) => alike_from(one),
-        StoredRefusal::RootOnly(what) => Refusal::RootOnly { what },
-        StoredRefusal::InUse(used) => in_use_from(used)?,
+        StoredRefusal::AmbiguousNode(details) => alike_from(details),
+        StoredRefusal::RootOnly(operation) => Refusal::RootOnly { what: operation },
+        StoredRefusal::InUse(in_use) => in_use_from(in_use)?,
         StoredRefusal::GrantedSecretsMissing(missing) => {
             Refusal::GrantedSecretsMissing { names: missing.names }
         }
         StoredRefusal::GrantedConfigsMissing(missing) => {
             Refusal::GrantedConfigsMissing { names: missing.names }
         }
-        StoredRefusal::NoVersion(one) => Refusal::NoVersion {
-            kind: kind_from(one.kind)?,
-            name: name(&one.name)?,
-            version: VersionRef::parse(&one.version)?,
+        StoredRefusal::NoVersion(details) => Refusal::NoVersion {
+            kind: kind_from(details.kind)?,
+            name: parse_name(&details.name)?,
+            version: VersionRef::parse(&details.version)?,
         },
-        StoredRefusal::NoPrevious(one) => {
-            Refusal::NoPrevious { kind: kind_from(one.kind)?, name: name(&one.name)? }
+        StoredRefusal::NoPrevious(details) => {
+            Refusal::NoPrevious { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
         }
-        StoredRefusal::VersionNeeded(one) => needed_from(one)?,
-        StoredRefusal::VersionHeld(held) => held_from(held)?,
-        StoredRefusal::TooManyLabels(one) => {
-            Refusal::TooManyLabels { kind: kind_from(one.kind)?, name: name(&one.name)? }
+        StoredRefusal::VersionNeeded(details) => needed_from(details)?,
+        StoredRefusal::VersionHeld(details) => held_from(details)?,
+        StoredRefusal::TooManyLabels(details) => {
+            Refusal::TooManyLabels { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
         }
-        StoredRefusal::NamedTwice(one) => {
-            Refusal::NamedTwice { kind: kind_from(one.kind)?, name: name(&one.name)? }
+        StoredRefusal::NamedTwice(details) => {
+            Refusal::NamedTwice { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
         }
         StoredRefusal::LastManager(_) => Refusal::LastManager,
-        StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: node(&id)? },
-        StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: node(&id)? },
+        StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: parse_node(&id)? },
+        StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: parse_node(&id)? },
         StoredRefusal::TooManyNodes(max) => Refusal::TooManyNodes { max: size_from("nodes", max)? },
-        StoredRefusal::DemotionInProgress(id) => Refusal::DemotionInProgress { id: node(&id)? },
+        StoredRefusal::DemotionInProgress(id) => Refusal::DemotionInProgress { id: parse_node(&id)? },
         StoredRefusal::QuorumLoss(_) => Refusal::QuorumLoss,
         StoredRefusal::NoLabel(key) => Refusal::NoLabel { key },
-        StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: node(&id)? },
+        StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: parse_node(&id)? },
         StoredRefusal::KeyTaken(_) => Refusal::KeyTaken,
-        StoredRefusal::TokenInvalid(one) => Refusal::TokenInvalid {
-            id: TokenId::parse(&one.id)?,
-            status: token::token_status_from(one.status)?,
+        StoredRefusal::TokenInvalid(details) => Refusal::TokenInvalid {
+            id: TokenId::parse(&details.id)?,
+            status: token::token_status_from(details.status)?,
         },
-        StoredRefusal::TooManyTokens(n) => Refusal::TooManyTokens { max: size_from("tokens", n)? },
-        StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: node(&id)? },
-        StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: node(&id)? },
+        StoredRefusal::TooManyTokens(max) => Refusal::TooManyTokens { max: size_from("tokens", max)? },
+        StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: parse_node(&id)? },
+        StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: parse_node(&id)? },
         StoredRefusal::Root(number) => root::refusal_from(number)?,
         StoredRefusal::Access(refusal) => access::refusal_from(refusal)?.into(),
     })

@@ -13,7 +13,7 @@ use super::{CodecError, access, needed};
 
 pub(super) fn action_to(action: &RegistrationAction) -> stored::RegistrationAction {
     let action = match action {
-        RegistrationAction::Register(new) => Stored::Register(record_to(new)),
+        RegistrationAction::Register(registration) => Stored::Register(record_to(registration)),
         RegistrationAction::Deregister(serial) => Stored::Deregister(serial.to_string()),
         RegistrationAction::Report(report) => Stored::Report(report_to(report)),
     };
@@ -22,7 +22,7 @@ pub(super) fn action_to(action: &RegistrationAction) -> stored::RegistrationActi
 
 pub(super) fn action_from(action: stored::RegistrationAction) -> Result<Action, CodecError> {
     let action = match action.action.ok_or(CodecError::UnknownAction)? {
-        Stored::Register(new) => RegistrationAction::Register(Box::new(record_from(new)?)),
+        Stored::Register(registration) => RegistrationAction::Register(Box::new(record_from(registration)?)),
         Stored::Deregister(serial) => RegistrationAction::Deregister(ObjectId::parse(&serial)?),
         Stored::Report(report) => {
             RegistrationAction::Report(valid("report", report_from(&report))?)
@@ -62,9 +62,9 @@ fn report_to(report: &CheckReport) -> stored::CheckReport {
 }
 
 fn report_from(report: &stored::CheckReport) -> Option<CheckReport> {
-    let changed = report.changed.iter().map(|one| {
-        let statuses = one.statuses.iter().map(|text| Health::parse(text));
-        ObjectId::parse(&one.serial).ok().zip(statuses.collect::<Option<Vec<_>>>())
+    let changed = report.changed.iter().map(|change| {
+        let statuses = change.statuses.iter().map(|text| Health::parse(text));
+        ObjectId::parse(&change.serial).ok().zip(statuses.collect::<Option<Vec<_>>>())
     });
     let expired = report.expired.iter().map(|serial| ObjectId::parse(serial).ok());
     Some(CheckReport {

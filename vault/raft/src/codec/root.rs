@@ -13,14 +13,14 @@ use super::common::{pin_from, sealed_from, sealed_to};
 use super::{CodecError, needed};
 
 /// Looks up the on-disk number of a variant.
-fn number<T: Copy + PartialEq>(all: &[(T, u32)], one: T) -> u32 {
-    let found = all.iter().find(|(known, _)| *known == one);
-    found.expect("every variant has a number").1
+fn number<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
+    let row = table.iter().find(|(candidate, _)| *candidate == variant);
+    row.expect("every variant has a number").1
 }
 
-fn numbered<T: Copy>(field: &'static str, all: &[(T, u32)], number: u32) -> Result<T, CodecError> {
-    let found = all.iter().find(|(_, known)| *known == number);
-    found.map(|(one, _)| *one).ok_or(CodecError::Range { field })
+fn numbered<T: Copy>(field: &'static str, table: &[(T, u32)], number: u32) -> Result<T, CodecError> {
+    let row = table.iter().find(|(_, candidate)| *candidate == number);
+    row.map(|(variant, _)| *variant).ok_or(CodecError::Range { field })
 }
 
 const MODES: [(RotationMode, u32); 3] =
@@ -200,8 +200,8 @@ pub(super) fn step_from(stored: stored::RootStep) -> Result<RotationStep, CodecE
         Stored::Enter(enter) => {
             Ok(RotationStep::Enter(enter.id, numbered("phase", &PHASES, enter.phase)?))
         }
-        Stored::RequestRenewal(ask) => ask_from(&ask),
-        Stored::Acknowledge(said) => acknowledge_from(said),
+        Stored::RequestRenewal(request) => ask_from(&request),
+        Stored::Acknowledge(acknowledgment) => acknowledge_from(acknowledgment),
         Stored::Abort(id) => Ok(RotationStep::Abort(id)),
         Stored::Finish(finish) => finish_from(finish),
         Stored::SignBy(external) => Ok(RotationStep::SignBy(external_from(&external.urls)?)),
@@ -245,9 +245,9 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
         RotationStep::Finish(id, phase, tokens) => {
             let id = *id;
             let phase = number(&PHASES, *phase);
-            let token = |at: usize| tokens.as_ref().map(|tokens| sealed_to(&tokens[at]));
-            let worker_token = token(0);
-            let manager_token = token(1);
+            let token_at = |index: usize| tokens.as_ref().map(|tokens| sealed_to(&tokens[index]));
+            let worker_token = token_at(0);
+            let manager_token = token_at(1);
             Stored::Finish(stored::FinishRoot { id, phase, worker_token, manager_token })
         }
         RotationStep::SignBy(external) => {
@@ -257,14 +257,14 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
     stored::RootStep { step: Some(step) }
 }
 
-fn ask_from(ask: &stored::RequestRootRenewal) -> Result<RotationStep, CodecError> {
-    let nodes: Result<_, _> = ask.nodes.iter().map(|id| NodeId::parse(id)).collect();
-    Ok(RotationStep::RequestRenewal(ask.id, nodes?))
+fn ask_from(request: &stored::RequestRootRenewal) -> Result<RotationStep, CodecError> {
+    let nodes: Result<_, _> = request.nodes.iter().map(|id| NodeId::parse(id)).collect();
+    Ok(RotationStep::RequestRenewal(request.id, nodes?))
 }
 
-fn acknowledge_from(said: stored::AcknowledgeRoot) -> Result<RotationStep, CodecError> {
-    let ack = ack_from(needed("acknowledgement", said.ack)?);
-    Ok(RotationStep::Acknowledge(NodeId::parse(&said.node)?, ack))
+fn acknowledge_from(acknowledgment: stored::AcknowledgeRoot) -> Result<RotationStep, CodecError> {
+    let ack = ack_from(needed("acknowledgement", acknowledgment.ack)?);
+    Ok(RotationStep::Acknowledge(NodeId::parse(&acknowledgment.node)?, ack))
 }
 
 fn finish_from(finish: stored::FinishRoot) -> Result<RotationStep, CodecError> {

@@ -19,7 +19,7 @@ use super::{CodecError, needed};
 
 pub(super) fn action_to(action: &RotationAction) -> stored::RotationAction {
     let stored = match action {
-        RotationAction::Change(_, RotationChange::Set(one)) => Stored::Set(schedule_to(one)),
+        RotationAction::Change(_, RotationChange::Set(schedule)) => Stored::Set(schedule_to(schedule)),
         RotationAction::Change(_, RotationChange::Remove) => Stored::Remove(true),
         RotationAction::Change(_, RotationChange::Start) => Stored::Start(true),
         RotationAction::Change(_, RotationChange::Cancel) => Stored::Cancel(true),
@@ -33,7 +33,7 @@ pub(super) fn action_to(action: &RotationAction) -> stored::RotationAction {
 pub(super) fn action_from(stored: stored::RotationAction) -> Result<SecretAction, CodecError> {
     let id = ObjectId::parse(&stored.id)?;
     let action = match stored.action.ok_or(CodecError::UnknownAction)? {
-        Stored::Set(one) => RotationAction::Change(id, RotationChange::Set(schedule_from(&one)?)),
+        Stored::Set(schedule) => RotationAction::Change(id, RotationChange::Set(schedule_from(&schedule)?)),
         Stored::Remove(_) => RotationAction::Change(id, RotationChange::Remove),
         Stored::Start(_) => RotationAction::Change(id, RotationChange::Start),
         Stored::Cancel(_) => RotationAction::Change(id, RotationChange::Cancel),

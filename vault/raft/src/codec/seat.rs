@@ -100,8 +100,8 @@ mod tests {
             SeatChange::FinishDemotion,
             SeatChange::SeeRemoval(9),
         ] {
-            let read = change_from(change_to(id, 7, change)).unwrap();
-            assert_eq!(read, Action::Node(NodeAction::ChangeSeat(id, 7, change)));
+            let decoded = change_from(change_to(id, 7, change)).unwrap();
+            assert_eq!(decoded, Action::Node(NodeAction::ChangeSeat(id, 7, change)));
         }
         for demotion in [None, Some(Demotion::Requested), Some(Demotion::Started)] {
             let seat = Seat {

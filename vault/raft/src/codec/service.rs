@@ -18,15 +18,15 @@ use super::common::{meta_from, meta_to};
 use super::{CodecError, needed};
 
 pub(super) fn service_to(service: &Service) -> stored::Service {
-    let former = service.former.iter();
-    let former =
-        former.map(|(index, task)| stored::FormerTask { index: *index, spec: Some(task_to(task)) });
+    let previous_tasks = service.former.iter();
+    let previous_tasks =
+        previous_tasks.map(|(index, task)| stored::FormerTask { index: *index, spec: Some(task_to(task)) });
     stored::Service {
         id: service.id.to_string(),
         meta: Some(meta_to(service.meta)),
         spec: Some(spec_to(&service.spec)),
         spec_index: service.spec_index,
-        former: former.collect(),
+        former: previous_tasks.collect(),
         previous: service.previous.as_ref().map(|spec| spec_to(spec)),
         update: service.update.as_ref().map(status_to),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
@@ -35,16 +35,16 @@ pub(super) fn service_to(service: &Service) -> stored::Service {
 }
 
 pub(super) fn service_from(service: stored::Service) -> Result<Service, CodecError> {
-    let former = service.former.into_iter().map(|former| {
-        let task = task_from(needed("former task", former.spec)?)?;
-        Ok::<_, CodecError>((former.index, Arc::new(task)))
+    let previous_tasks = service.former.into_iter().map(|previous| {
+        let task = task_from(needed("former task", previous.spec)?)?;
+        Ok::<_, CodecError>((previous.index, Arc::new(task)))
     });
     Ok(Service {
         id: ServiceId::parse(&service.id)?,
         meta: meta_from(service.meta)?,
         spec: spec_from(needed("spec", service.spec)?)?,
         spec_index: service.spec_index,
-        former: former.collect::<Result<_, _>>()?,
+        former: previous_tasks.collect::<Result<_, _>>()?,
         previous: service.previous.map(spec_from).transpose()?.map(Arc::new),
         update: service.update.map(status_from).transpose()?,
         team: service
@@ -66,17 +66,17 @@ pub(super) fn create_to(id: ServiceId, spec: &ServiceSpec) -> stored::CreateServ
     stored::CreateService { id: id.to_string(), spec: Some(spec_to(spec)) }
 }
 
-pub(super) fn create_from(create: stored::CreateService) -> Result<Action, CodecError> {
-    let spec = spec_from(needed("spec", create.spec)?)?;
-    Ok(Action::Service(ServiceAction::Create(ServiceId::parse(&create.id)?, Box::new(spec))))
+pub(super) fn create_from(creation: stored::CreateService) -> Result<Action, CodecError> {
+    let spec = spec_from(needed("spec", creation.spec)?)?;
+    Ok(Action::Service(ServiceAction::Create(ServiceId::parse(&creation.id)?, Box::new(spec))))
 }
 
 pub(super) fn rollback_to(id: ServiceId, expected: Option<u64>) -> Stored {
     Stored::RollbackService(stored::RollbackService { id: id.to_string(), expected })
 }
 
-pub(super) fn rollback_from(one: stored::RollbackService) -> Result<Action, CodecError> {
-    Ok(Action::Service(ServiceAction::Rollback(ServiceId::parse(&one.id)?, one.expected)))
+pub(super) fn rollback_from(rollback: stored::RollbackService) -> Result<Action, CodecError> {
+    Ok(Action::Service(ServiceAction::Rollback(ServiceId::parse(&rollback.id)?, rollback.expected)))
 }
 
 pub(super) fn update_to(update: &UpdateService) -> stored::UpdateService {
@@ -90,8 +90,8 @@ pub(super) fn update_from(update: stored::UpdateService) -> Result<UpdateService
     Ok(UpdateService { id: ServiceId::parse(&update.id)?, expected: update.expected, spec })
 }
 
-pub(super) fn new_task_to(new: &NewTask) -> stored::CreateTask {
-    let NewTask { id, service, slot, node, attempt, beside } = new;
+pub(super) fn new_task_to(task: &NewTask) -> stored::CreateTask {
+    let NewTask { id, service, slot, node, attempt, beside } = task;
     stored::CreateTask {
         id: id.to_string(),
         service: service.to_string(),
@@ -117,26 +117,26 @@ pub(super) fn new_task_from(task: stored::CreateTask) -> Result<NewTask, CodecEr
 pub(super) fn turn_to(
     service: ServiceId,
     since: u64,
-    turn: UpdateTransition,
+    transition: UpdateTransition,
 ) -> stored::UpdateTransition {
-    let (turn, task) = match turn {
+    let (number, task) = match transition {
         UpdateTransition::Begin => (0, None),
         UpdateTransition::Finish => (1, None),
         UpdateTransition::Pause(task) => (2, Some(task)),
         UpdateTransition::RollBack(task) => (3, Some(task)),
     };
     let task = task.map_or_else(String::new, |task| task.to_string());
-    stored::UpdateTransition { service: service.to_string(), since, turn, task }
+    stored::UpdateTransition { service: service.to_string(), since, turn: number, task }
 }
 
-pub(super) fn turn_from(turn: stored::UpdateTransition) -> Result<TaskChange, CodecError> {
-    let service = ServiceId::parse(&turn.service)?;
-    let taken = match turn.turn {
+pub(super) fn turn_from(stored: stored::UpdateTransition) -> Result<TaskChange, CodecError> {
+    let service = ServiceId::parse(&stored.service)?;
+    let transition = match stored.turn {
         0 => UpdateTransition::Begin,
         1 => UpdateTransition::Finish,
-        2 => UpdateTransition::Pause(TaskId::parse(&turn.task)?),
-        3 => UpdateTransition::RollBack(TaskId::parse(&turn.task)?),
+        2 => UpdateTransition::Pause(TaskId::parse(&stored.task)?),
+        3 => UpdateTransition::RollBack(TaskId::parse(&stored.task)?),
         _ => return Err(CodecError::Range { field: "turn" }),
     };
-    Ok(TaskChange::UpdateTransition(service, turn.since, taken))
+    Ok(TaskChange::UpdateTransition(service, stored.since, transition))
 }

@@ -18,8 +18,8 @@ pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
         addr: Some(addr),
         names: Some(names),
         certificate: Some(certificate),
-        consul: Some(consul).filter(|it| it.addr != ApiAddr::Off),
-        dns: Some(dns).filter(|it| *it != ApiAddr::Off),
+        consul: Some(consul).filter(|consul| consul.addr != ApiAddr::Off),
+        dns: Some(dns).filter(|addr| *addr != ApiAddr::Off),
     };
     (*settings != Settings::default()).then(|| stored::Settings {
         task_history: settings.task_history,
@@ -45,12 +45,12 @@ pub(super) fn settings_from(stored: stored::Settings) -> Result<Settings, CodecE
 }
 
 pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
-    let labels = |labels: &Labels| stored::Labels { labels: labels.as_map().clone() };
+    let to_stored = |labels: &Labels| stored::Labels { labels: labels.as_map().clone() };
     stored::ChangeSettings {
         task_history: change.task_history,
         keep_deleted_secs: change.keep_deleted_secs,
         cert_expiry_secs: change.cert_expiry_secs,
-        labels: change.labels.as_ref().map(labels),
+        labels: change.labels.as_ref().map(to_stored),
         force_rotate: change.force_rotate,
         api: api_to(&change.api),
     }

@@ -252,7 +252,7 @@ fn later_actions() -> Vec<(&'static str, Action)> {
     let id = ObjectId::from_entropy([4; 17]);
     let raise = RaiseLevel { level: Level::FIRST, version: "0.1.0".into() };
     let status = TaskStatus { state: TaskState::Running, ..status() };
-    let holding = TaskReport { task, status, held: Some(held()), seen: 0 };
+    let report = TaskReport { task, status, held: Some(held()), seen: 0 };
     vec![
         ("tick", TimeChange::Tick { lead_ns: 7, compares_states: true }.into()),
         ("set-time-back", TimeChange::SetBack(Timestamp::from_nanos(7)).into()),
@@ -267,13 +267,13 @@ fn later_actions() -> Vec<(&'static str, Action)> {
         ),
         (
             "report-tasks-held",
-            Action::Service(ServiceAction::ReportTasks(node, vec![holding.clone()])),
+            Action::Service(ServiceAction::ReportTasks(node, vec![report.clone()])),
         ),
         (
             "report-tasks-seen",
             Action::Service(ServiceAction::ReportTasks(
                 node,
-                vec![TaskReport { seen: 7, ..holding }],
+                vec![TaskReport { seen: 7, ..report }],
             )),
         ),
     ]
@@ -328,9 +328,9 @@ fn node_update() -> NodeUpdate {
 }
 
 fn payload(action: Action) -> Payload {
-    let at = Timestamp::from_nanos(1_800_000_000_000_000_001);
+    let timestamp = Timestamp::from_nanos(1_800_000_000_000_000_001);
     let actor = Some(Actor { uid: 1000, pid: 77, call: 20, ..Actor::CLUSTER });
-    let command = Command { at, era: 0, request: Some(RequestId([8; 16])), actor, action };
+    let command = Command { at: timestamp, era: 0, request: Some(RequestId([8; 16])), actor, action };
     Payload::Normal(Proposal(Arc::new(command)))
 }
 
@@ -349,8 +349,8 @@ fn payloads_round_trip_and_match_golden_bytes() {
         .chain(root::actions())
         .chain(services::actions());
     let commands = commands.map(|(name, action)| (name, payload(action)));
-    let own = [("blank", Payload::Blank), ("membership", Payload::Membership(membership))];
-    for (name, payload) in commands.chain(own) {
+    let raft_payloads = [("blank", Payload::Blank), ("membership", Payload::Membership(membership))];
+    for (name, payload) in commands.chain(raft_payloads) {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload, "{name}");
         assert_golden(&format!("entry-{name}"), &bytes);
@@ -383,15 +383,15 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 // Covers case 40 in docs/attacks.md.
 #[test]
 fn unsupported_command_error_reports_the_required_level() {
-    let known = Level::known();
+    let supported = Level::known();
     let next = next_level();
     let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
-    let said = decode_payload(&bytes[..]).unwrap_err().to_string();
-    let told = [format!("feature level {next},"), format!("supports level {known}")];
-    assert!(told.iter().all(|text| said.contains(text)), "{said}");
-    let next = decode_payload_up_to(next, &bytes[..]).unwrap();
+    let message = decode_payload(&bytes[..]).unwrap_err().to_string();
+    let fragments = [format!("feature level {next},"), format!("supports level {supported}")];
+    assert!(fragments.iter().all(|text| message.contains(text)), "{message}");
+    let decoded = decode_payload_up_to(next, &bytes[..]).unwrap();
     assert_eq!(
-        next,
+        decoded,
         payload(Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))),
         "a daemon that supports the level decodes the command"
     );
@@ -404,8 +404,8 @@ fn unsupported_feature_level_error_reports_the_required_version() {
     let raise =
         Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: "0.9.0".into() }));
     let bytes = encode_payload(&payload(raise.clone()));
-    let said = decode_payload(&bytes[..]).unwrap_err().to_string();
-    assert!(said.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{said}");
+    let message = decode_payload(&bytes[..]).unwrap_err().to_string();
+    assert!(message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{message}");
     assert_eq!(decode_payload_up_to(level, &bytes[..]).unwrap(), payload(raise));
 }
 
@@ -415,25 +415,25 @@ fn unsupported_cluster_record_error_reports_the_required_version() {
     let mut cluster = object::cluster_to(&create_cluster().cluster);
     assert_eq!(object::cluster_from(cluster.clone()).unwrap().level, Level::FIRST);
     (cluster.level, cluster.level_version) = (next_level().0, "0.9.0".into());
-    let said = object::cluster_from(cluster).unwrap_err().to_string();
-    assert!(said.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{said}");
+    let message = object::cluster_from(cluster).unwrap_err().to_string();
+    assert!(message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{message}");
 }
 
 // Covers case 52 in docs/attacks.md.
 #[test]
 fn corrupted_payloads_never_panic() {
-    let all = actions().into_iter().chain(later_actions()).chain(nodes::node_actions());
-    for (name, action) in all.chain(root::actions()).chain(services::actions()) {
+    let samples = actions().into_iter().chain(later_actions()).chain(nodes::node_actions());
+    for (name, action) in samples.chain(root::actions()).chain(services::actions()) {
         let bytes = encode_payload(&payload(action));
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             for flip in [1, 0x80, 0xff] {
                 let mut altered = bytes.clone();
-                altered[at] ^= flip;
+                altered[offset] ^= flip;
                 // Most flips turn a string or number into another valid one, which only the log's
                 // authenticated encryption can detect. The decoder just must not panic.
                 drop(decode_payload(&altered[..]));
             }
-            drop(decode_payload(&bytes[..at]));
+            drop(decode_payload(&bytes[..offset]));
         }
         assert!(!bytes.is_empty(), "{name}");
     }
@@ -443,11 +443,11 @@ fn corrupted_payloads_never_panic() {
 fn state() -> State {
     let mut state = State::default();
     for (index, (_, action)) in (1..).zip(actions()) {
-        let removal = matches!(action, Action::Service(ServiceAction::Remove(_)));
-        if !removal {
+        let is_removal = matches!(action, Action::Service(ServiceAction::Remove(_)));
+        if !is_removal {
             let request = Some(RequestId([u8::try_from(index).unwrap(); 16]));
-            let at = Timestamp::from_nanos(index);
-            state.apply(index, Command { at, era: 0, request, actor: None, action });
+            let timestamp = Timestamp::from_nanos(index);
+            state.apply(index, Command { at: timestamp, era: 0, request, actor: None, action });
         }
     }
     state
@@ -457,24 +457,24 @@ fn state() -> State {
 #[test]
 fn state_is_restored_from_snapshot_records() {
     let state = state();
-    let mut restoring = StateBuilder::default();
+    let mut builder = StateBuilder::default();
     let start = start_of(&state);
     let records: Vec<_> = records_of(&state).collect();
-    let all = [stored::snapshot_record::Record::Start(start)].into_iter().chain(records);
+    let records = [stored::snapshot_record::Record::Start(start)].into_iter().chain(records);
     let mut bytes = Vec::new();
-    for record in all {
+    for record in records {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut restoring).unwrap();
+        restore(record_of(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
-    let restored = restoring.finish();
+    let restored = builder.finish();
     // Ignore the change indexes: to watchers, a restored state looks as if everything just changed.
-    let shown = |state: &State| {
+    let render = |state: &State| {
         let text = format!("{state:?}");
         let (before, rest) = text.split_once("workload_index").unwrap();
         format!("{before}{}", rest.split_once("epoch").unwrap().1)
     };
-    assert_eq!(shown(&restored), shown(&state));
+    assert_eq!(render(&restored), render(&state));
     assert_golden("snapshot-records-4", &bytes);
 }
 
@@ -484,33 +484,33 @@ fn task_is_restored_with_or_without_held_versions() {
     let node = NodeId::from_entropy([2; 17]);
     let service = ServiceId::from_entropy([5; 17]);
     let id = TaskId::from_entropy([7; 17]);
-    let create =
+    let change =
         TaskChange::Create(NewTask { id, service, slot: 2, node, attempt: 0, beside: vec![] });
-    let at = Timestamp::from_nanos(99);
-    let action = Action::Service(ServiceAction::ChangeTasks(vec![create]));
-    state.apply(99, Command { at, era: 0, request: None, actor: None, action });
+    let timestamp = Timestamp::from_nanos(99);
+    let action = Action::Service(ServiceAction::ChangeTasks(vec![change]));
+    state.apply(99, Command { at: timestamp, era: 0, request: None, actor: None, action });
     let object = ObjectId::from_entropy([4; 17]);
     let holders: Vec<_> = state.holders(object).collect();
     assert_eq!(holders.len(), 1);
-    let tasks = |record: &stored::snapshot_record::Record| {
+    let is_task = |record: &stored::snapshot_record::Record| {
         matches!(record, stored::snapshot_record::Record::Task(_))
     };
-    let mut restoring = StateBuilder::default();
+    let mut builder = StateBuilder::default();
     let mut bytes = Vec::new();
-    for record in records_of(&state).filter(tasks) {
+    for record in records_of(&state).filter(is_task) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut restoring).unwrap();
+        restore(record_of(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
-    assert_eq!(restoring.finish().holders(object).collect::<Vec<_>>(), holders);
+    assert_eq!(builder.finish().holders(object).collect::<Vec<_>>(), holders);
     assert_golden("snapshot-tasks-held", &bytes);
-    for record in records_of(&state).filter(tasks) {
+    for record in records_of(&state).filter(is_task) {
         let stored::snapshot_record::Record::Task(mut task) = record else { unreachable!() };
         assert_eq!(task.seen, 0, "the node has not reported since the task was created");
         task.held.clear();
-        let mut restoring = StateBuilder::default();
-        restore(stored::snapshot_record::Record::Task(task), &mut restoring).unwrap();
-        assert_eq!(restoring.finish().holders(object).count(), 0);
+        let mut builder = StateBuilder::default();
+        restore(stored::snapshot_record::Record::Task(task), &mut builder).unwrap();
+        assert_eq!(builder.finish().holders(object).count(), 0);
     }
 }
 
@@ -561,9 +561,9 @@ fn outcomes_round_trip() {
         Refusal::GrantedSecretsMissing { names: vec!["n".into()] },
         Refusal::GrantedConfigsMissing { names: vec!["n".into()] },
     ];
-    let made = Outcome::Created(vec![ObjectId::from_entropy([4; 17])]);
+    let created = Outcome::Created(vec![ObjectId::from_entropy([4; 17])]);
     let rotated = Outcome::Rotated(vec![(ObjectId::from_entropy([4; 17]), 7)]);
-    let others = [Outcome::Done, made, rotated];
+    let others = [Outcome::Done, created, rotated];
     for outcome in refusals.into_iter().map(Outcome::Refused).chain(others) {
         let stored = outcome_to(&outcome);
         assert_eq!(outcome_from(Some(stored)).unwrap(), outcome);

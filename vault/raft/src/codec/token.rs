@@ -8,25 +8,25 @@ use coffer_proto::stored;
 use super::CodecError;
 use super::common::{role_from, role_to};
 
-pub(super) fn new_to(new: &NewToken) -> stored::CreateToken {
+pub(super) fn new_to(token: &NewToken) -> stored::CreateToken {
     stored::CreateToken {
-        id: new.id.to_string(),
-        role: role_to(new.role),
-        digest: new.digest.0.to_vec(),
-        ttl: new.ttl_secs,
-        uses_max: new.uses_max,
-        node: node_to(new.returning),
+        id: token.id.to_string(),
+        role: role_to(token.role),
+        digest: token.digest.0.to_vec(),
+        ttl: token.ttl_secs,
+        uses_max: token.uses_max,
+        node: node_to(token.returning),
     }
 }
 
-pub(super) fn new_from(new: stored::CreateToken) -> Result<NewToken, CodecError> {
+pub(super) fn new_from(token: stored::CreateToken) -> Result<NewToken, CodecError> {
     Ok(NewToken {
-        id: TokenId::parse(&new.id)?,
-        role: role_from(new.role)?,
-        digest: digest_from(&new.digest)?,
-        ttl_secs: new.ttl,
-        uses_max: new.uses_max,
-        returning: node_from(&new.node)?,
+        id: TokenId::parse(&token.id)?,
+        role: role_from(token.role)?,
+        digest: digest_from(&token.digest)?,
+        ttl_secs: token.ttl,
+        uses_max: token.uses_max,
+        returning: node_from(&token.node)?,
     })
 }
 
@@ -73,13 +73,13 @@ pub(super) fn refusal_to(id: TokenId, status: JoinTokenStatus) -> stored::TokenR
 }
 
 pub(super) fn token_status_to(status: JoinTokenStatus) -> u32 {
-    let found = JoinTokenStatus::NUMBERS.into_iter().find(|(known, _)| *known == status);
-    found.expect("every token status has a number").1
+    let row = JoinTokenStatus::NUMBERS.into_iter().find(|(candidate, _)| *candidate == status);
+    row.expect("every token status has a number").1
 }
 
 pub(super) fn token_status_from(number: u32) -> Result<JoinTokenStatus, CodecError> {
-    let found = JoinTokenStatus::NUMBERS.into_iter().find(|(_, known)| *known == number);
-    found.map(|(status, _)| status).ok_or(CodecError::Range { field: "standing" })
+    let row = JoinTokenStatus::NUMBERS.into_iter().find(|(_, candidate)| *candidate == number);
+    row.map(|(status, _)| status).ok_or(CodecError::Range { field: "standing" })
 }
 
 fn digest_from(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
@@ -100,12 +100,12 @@ mod tests {
 
     #[test]
     fn join_token_round_trips() {
-        let at = Timestamp::from_nanos(7);
+        let timestamp = Timestamp::from_nanos(7);
         let fresh = Token {
             id: TokenId::from_entropy([9; 17]),
             role: Role::Manager,
             digest: TokenDigest([3; 32]),
-            created_at: at,
+            created_at: timestamp,
             expires_at: None,
             uses_max: None,
             uses: 0,
@@ -113,25 +113,25 @@ mod tests {
             revoked_at: None,
             returning: None,
         };
-        let ended = Token {
-            expires_at: Some(at.plus(1)),
+        let revoked = Token {
+            expires_at: Some(timestamp.plus(1)),
             uses_max: Some(2),
             uses: 2,
-            used_at: Some(at.plus(2)),
-            revoked_at: Some(at.plus(3)),
+            used_at: Some(timestamp.plus(2)),
+            revoked_at: Some(timestamp.plus(3)),
             ..fresh
         };
         let node = NodeId::from_entropy([4; 17]);
         let bound = Token { returning: Some(node), ..fresh };
         for (name, token) in [
             ("snapshot-token", fresh),
-            ("snapshot-token-ended", ended),
+            ("snapshot-token-ended", revoked),
             ("snapshot-token-bound", bound),
         ] {
             let stored = stored::SnapshotRecord { record: Some(Record::Token(token_to(&token))) };
-            let mut restoring = StateBuilder::default();
-            restore(record_of(&stored.encode_to_vec()).unwrap(), &mut restoring).unwrap();
-            let state = restoring.finish();
+            let mut builder = StateBuilder::default();
+            restore(record_of(&stored.encode_to_vec()).unwrap(), &mut builder).unwrap();
+            let state = builder.finish();
             assert_eq!(state.tokens().iter().next().unwrap().as_ref(), &token);
             assert_eq!(records_of(&state).collect::<Vec<_>>(), [stored.record.clone().unwrap()]);
             assert_golden(name, &stored.encode_to_vec());

@@ -78,12 +78,12 @@ pub(super) fn change_from(change: stored::WebhookChange) -> Result<WebhookChange
     })
 }
 
-fn reported_to(all: BTreeMap<String, ReportedWarning>) -> Vec<stored::ReportedWarning> {
-    let one = |(id, ReportedWarning { text, digest })| stored::ReportedWarning { id, text, digest };
-    all.into_iter().map(one).collect()
+fn reported_to(warnings: BTreeMap<String, ReportedWarning>) -> Vec<stored::ReportedWarning> {
+    let convert = |(id, ReportedWarning { text, digest })| stored::ReportedWarning { id, text, digest };
+    warnings.into_iter().map(convert).collect()
 }
 
-fn reported_from(all: Vec<stored::ReportedWarning>) -> BTreeMap<String, ReportedWarning> {
-    let one = |stored::ReportedWarning { id, text, digest }| (id, ReportedWarning { text, digest });
-    all.into_iter().map(one).collect()
+fn reported_from(warnings: Vec<stored::ReportedWarning>) -> BTreeMap<String, ReportedWarning> {
+    let convert = |stored::ReportedWarning { id, text, digest }| (id, ReportedWarning { text, digest });
+    warnings.into_iter().map(convert).collect()
 }

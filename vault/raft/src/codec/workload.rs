@@ -34,14 +34,14 @@ pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
-        CertAction::PutProfile(profile, seen) => Stored::PutProfile(profile_to(profile, *seen)),
+        CertAction::PutProfile(profile, expected) => Stored::PutProfile(profile_to(profile, *expected)),
         CertAction::RemoveProfile(name) => Stored::RemoveProfile(name.clone()),
-        CertAction::Replace(new) => Stored::Replace(stored::CaReplacement {
-            expected: new.expected,
-            root: new.root.as_ref().map(ca_to),
-            signer: Some(ca_to(&new.signer)),
-            keys: new.keys.iter().map(|(id, key)| key_to(*id, key, 0)).collect(),
-            is_immediate: new.is_immediate,
+        CertAction::Replace(replacement) => Stored::Replace(stored::CaReplacement {
+            expected: replacement.expected,
+            root: replacement.root.as_ref().map(ca_to),
+            signer: Some(ca_to(&replacement.signer)),
+            keys: replacement.keys.iter().map(|(id, key)| key_to(*id, key, 0)).collect(),
+            is_immediate: replacement.is_immediate,
         }),
         CertAction::Advance(version) => Stored::Advance(*version),
         CertAction::Abort(version) => Stored::Abort(*version),
@@ -65,21 +65,21 @@ pub(super) fn action_from(action: stored::CertAction) -> Result<CertAction, Code
             CertAction::Revoke(serial, reason)
         }
         Stored::Renew(service) => CertAction::Renew(ServiceId::parse(&service)?),
-        Stored::Report(all) => CertAction::Report(
-            NodeId::parse(&all.node)?,
-            all.reports.into_iter().map(report_from).collect::<Result<_, _>>()?,
+        Stored::Report(batch) => CertAction::Report(
+            NodeId::parse(&batch.node)?,
+            batch.reports.into_iter().map(report_from).collect::<Result<_, _>>()?,
         ),
         Stored::PutProfile(profile) => {
-            let seen = profile.version;
-            CertAction::PutProfile(Box::new(profile_from(profile)?), seen)
+            let expected = profile.version;
+            CertAction::PutProfile(Box::new(profile_from(profile)?), expected)
         }
         Stored::RemoveProfile(name) => CertAction::RemoveProfile(name),
-        Stored::Replace(new) => CertAction::Replace(Box::new(Replacement {
-            expected: new.expected,
-            root: new.root.map(ca_from).transpose()?,
-            signer: ca_from(needed("signer", new.signer)?)?,
-            keys: new.keys.into_iter().map(key_from).collect::<Result<_, _>>()?,
-            is_immediate: new.is_immediate,
+        Stored::Replace(replacement) => CertAction::Replace(Box::new(Replacement {
+            expected: replacement.expected,
+            root: replacement.root.map(ca_from).transpose()?,
+            signer: ca_from(needed("signer", replacement.signer)?)?,
+            keys: replacement.keys.into_iter().map(key_from).collect::<Result<_, _>>()?,
+            is_immediate: replacement.is_immediate,
         })),
         Stored::Advance(version) => CertAction::Advance(version),
         Stored::Abort(version) => CertAction::Abort(version),
@@ -100,7 +100,7 @@ pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::Work
     let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
     let keys = workload.keys.iter().map(|(id, key)| Part::Key(key_to(*id, &key.sealed, key.index)));
     let profiles =
-        workload.profiles.values().map(|one| Part::Profile(profile_to(one, Some(one.version))));
+        workload.profiles.values().map(|profile| Part::Profile(profile_to(profile, Some(profile.version))));
     let records = workload.records.after(None).map(|record| Part::Record(record_to(record)));
     let shared = workload.shared.iter().map(|((service, grant), shared)| {
         Part::Shared(stored::SharedCert {
@@ -114,13 +114,13 @@ pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::Work
     let services = workload.services.iter().map(|(id, &ServiceRevision { changed, renewed })| {
         Part::Service(stored::CertRevision { service: id.to_string(), changed, renewed })
     });
-    let holdings = workload.holdings.values().map(|one| {
-        let at_secs = one.at_secs;
-        let loaded = one.loaded.map(serial_to);
-        Part::Holding(stored::CertReport { at_secs, loaded, ..report_to(&one.report) })
+    let holdings = workload.holdings.values().map(|holding| {
+        let at_secs = holding.at_secs;
+        let loaded = holding.loaded.map(serial_to);
+        Part::Holding(stored::CertReport { at_secs, loaded, ..report_to(&holding.report) })
     });
-    let all = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
-    all.chain(services).chain(holdings).map(|part| stored::WorkloadPart { part: Some(part) })
+    let parts = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
+    parts.chain(services).chain(holdings).map(|part| stored::WorkloadPart { part: Some(part) })
 }
 
 pub(super) fn restore(
@@ -149,10 +149,10 @@ pub(super) fn restore(
         }
         Part::Record(record) => workload.records.insert(record_from(record)?),
         Part::Shared(stored::SharedCert { service, grant, serial, key, leaf }) => {
-            let at = (ServiceId::parse(&service)?, ObjectId::parse(&grant)?);
+            let grant_key = (ServiceId::parse(&service)?, ObjectId::parse(&grant)?);
             let serial = serial_from(&serial)?;
             let key = ObjectId::parse(&key)?;
-            workload.shared.insert(at, Arc::new(SharedCertificate { serial, key, leaf }));
+            workload.shared.insert(grant_key, Arc::new(SharedCertificate { serial, key, leaf }));
         }
         Part::Service(stored::CertRevision { service, changed, renewed }) => {
             workload
@@ -163,8 +163,8 @@ pub(super) fn restore(
             let loaded = report.loaded.as_deref().map(serial_from).transpose()?;
             let at_secs = report.at_secs;
             let report = report_from(report)?;
-            let at = (report.task, report.position);
-            workload.holdings.insert(at, Arc::new(Holding { report, at_secs, loaded }));
+            let holding_key = (report.task, report.position);
+            workload.holdings.insert(holding_key, Arc::new(Holding { report, at_secs, loaded }));
         }
     }
     Ok(())

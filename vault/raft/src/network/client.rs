@@ -105,10 +105,10 @@ impl Peers {
         let message = v1::ProposeRequest { command: Some(codec::command_to(command)) };
         let call = client.propose(self.own.request(target, message));
         let time_limit = Duration::from_millis(FORWARD_MS_MAX);
-        let answer = timeout(time_limit, call).await.map_err(|_| ForwardError::Unknown)?;
-        let answer = answer.map_err(|status| forward_error(&status))?.into_inner();
-        let outcome = codec::outcome_from(answer.outcome).map_err(|_| ForwardError::Unknown)?;
-        Ok((answer.index, outcome))
+        let response = timeout(time_limit, call).await.map_err(|_| ForwardError::Unknown)?;
+        let response = response.map_err(|status| forward_error(&status))?.into_inner();
+        let outcome = codec::outcome_from(response.outcome).map_err(|_| ForwardError::Unknown)?;
+        Ok((response.index, outcome))
     }
 
     /// Asks the leader which index a view must reach for a linearizable read.
@@ -120,8 +120,8 @@ impl Peers {
         let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
         let call = client.read_index(self.own.request(target, v1::ReadIndexRequest {}));
         let time_limit = Duration::from_millis(FORWARD_MS_MAX);
-        let answer = timeout(time_limit, call).await.map_err(|_| ForwardError::NotAccepted)?;
-        Ok(answer.map_err(|_| ForwardError::NotAccepted)?.into_inner().index)
+        let response = timeout(time_limit, call).await.map_err(|_| ForwardError::NotAccepted)?;
+        Ok(response.map_err(|_| ForwardError::NotAccepted)?.into_inner().index)
     }
 }
 
@@ -205,8 +205,8 @@ impl Peer {
         let mut client = self.client(self.lane)?;
         let message = wire::append_to(&request, &self.peers.log);
         let call = client.heartbeat(self.peers.own.request(self.target, message));
-        let answer = with_rpc_timeout(option, call).await?;
-        wire::appended_from(answer).map_err(|error| decode_error(&error))
+        let response = with_rpc_timeout(option, call).await?;
+        wire::appended_from(response).map_err(|error| decode_error(&error))
     }
 
     async fn request_vote(
@@ -218,8 +218,8 @@ impl Peer {
         let mut client = self.client(Lane::Pulse)?;
         let message = wire::vote_request_to(&request, is_pre_vote, &self.peers.term_bounds());
         let call = client.vote(self.peers.own.request(self.target, message));
-        let answer = with_rpc_timeout(option, call).await?;
-        wire::vote_response_from(answer).map_err(|error| decode_error(&error))
+        let response = with_rpc_timeout(option, call).await?;
+        wire::vote_response_from(response).map_err(|error| decode_error(&error))
     }
 }
 
@@ -229,8 +229,8 @@ async fn with_rpc_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, RPCError<Types>> {
     match timeout(option.hard_ttl(), call).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner).map_err(|status| failed(&status)),
-        Err(late) => Err(RPCError::Unreachable(unreachable(&late))),
+        Ok(response) => response.map(tonic::Response::into_inner).map_err(|status| failed(&status)),
+        Err(elapsed) => Err(RPCError::Unreachable(unreachable(&elapsed))),
     }
 }
 
@@ -263,8 +263,8 @@ impl RaftNetworkV2<Types> for Peer {
             if matches!(peer.lane, Lane::Pulse) {
                 // Heartbeats also arrive here, as one-item streams. Send them as unary calls, so
                 // that they neither queue behind entries nor open a stream ten times a second.
-                let beats = input.then(move |beat| peer.append_one(beat, option.clone()));
-                return Ok(beats.boxed());
+                let heartbeats = input.then(move |request| peer.append_one(request, option.clone()));
+                return Ok(heartbeats.boxed());
             }
             let mut client = peer.client(Lane::Log)?;
             let keys = Arc::clone(&peer.peers.keys);
@@ -274,12 +274,12 @@ impl RaftNetworkV2<Types> for Peer {
                 with_new_keys(wire::append_to(&request, &log), &keys, &mut last_ring)
             });
             let call = client.append(peer.peers.own.request(peer.target, messages));
-            let answers = call.await.map_err(|status| failed(&status))?.into_inner();
-            let answers = answers.map(|answer| {
-                let answer = answer.map_err(|status| failed(&status))?;
-                wire::appended_from(answer).map_err(|error| decode_error(&error))
+            let responses = call.await.map_err(|status| failed(&status))?.into_inner();
+            let responses = responses.map(|response| {
+                let response = response.map_err(|status| failed(&status))?;
+                wire::appended_from(response).map_err(|error| decode_error(&error))
             });
-            Ok(answers.boxed())
+            Ok(responses.boxed())
         })
     }
 
@@ -312,27 +312,27 @@ impl RaftNetworkV2<Types> for Peer {
         // Time out only a stalled transfer. A retry starts from the beginning, so with a limit on
         // the total time, a large snapshot would never arrive over a slow link.
         let progress = LastEventTime::new();
-        let sent = progress.clone();
+        let send_progress = progress.clone();
         let followers = self.peers.followers.clone();
         let target = self.target;
         let pieces =
             pieces(head, snapshot.snapshot.clone()).enumerate().map(move |(count, piece)| {
-                sent.record();
+                send_progress.record();
                 followers.record_snapshot_piece(target, count);
                 piece
             });
         let sending = client.snapshot(self.peers.own.request(self.target, pieces));
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = progress.idle_timeout(option.hard_ttl(), sending) => {
-                let answer = answer.map_err(|late| StreamingError::Unreachable(unreachable(&late)))?;
-                if let Err(status) = &answer
+            result = progress.idle_timeout(option.hard_ttl(), sending) => {
+                let response = result.map_err(|elapsed| StreamingError::Unreachable(unreachable(&elapsed)))?;
+                if let Err(status) = &response
                     && status.code() == Code::InvalidArgument
                 {
                     self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
                 }
-                let answer = answer.map_err(|status| StreamingError::Unreachable(unreachable(&status)))?;
-                let vote = wire::vote_from(answer.into_inner().vote);
+                let response = response.map_err(|status| StreamingError::Unreachable(unreachable(&status)))?;
+                let vote = wire::vote_from(response.into_inner().vote);
                 let vote = vote.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
                 Ok(SnapshotResponse { vote })
             }
@@ -364,8 +364,8 @@ fn pieces(
     let head = v1::RaftSnapshotPiece { piece: Some(Piece::Head(head)) };
     let body = futures_util::stream::once(async move {
         // If the file has since been removed, the receiver rejects the snapshot as incomplete.
-        let read = simulation::blocking(move || file.folder.read(&file.name));
-        read.await.flatten().unwrap_or_default()
+        let contents = simulation::blocking(move || file.folder.read(&file.name));
+        contents.await.flatten().unwrap_or_default()
     });
     let body = body.flat_map(|bytes| {
         let pieces: Vec<_> = bytes

@@ -64,18 +64,18 @@ mod tests {
     // Covers case 41 in docs/attacks.md.
     #[test]
     fn cluster_epoch_and_recipient_must_match() {
-        let here = ClusterId::from_entropy([1; 17]);
-        let there = ClusterId::from_entropy([2; 17]);
+        let cluster_id = ClusterId::from_entropy([1; 17]);
+        let other_cluster = ClusterId::from_entropy([2; 17]);
         let envelope =
             |cluster, recovery_epoch, raft_id| Envelope { cluster, recovery_epoch, raft_id };
-        let receiver = envelope(here, 3, 7);
+        let receiver = envelope(cluster_id, 3, 7);
         for (sender, to, expected) in [
-            (envelope(here, 3, 1), 7, Some(1)),
-            (envelope(there, 3, 1), 7, None),
-            (envelope(here, 2, 1), 7, None),
-            (envelope(here, 4, 1), 7, None),
-            (envelope(here, 3, 1), 8, None),
-            (envelope(here, 3, 7), 7, None),
+            (envelope(cluster_id, 3, 1), 7, Some(1)),
+            (envelope(other_cluster, 3, 1), 7, None),
+            (envelope(cluster_id, 2, 1), 7, None),
+            (envelope(cluster_id, 4, 1), 7, None),
+            (envelope(cluster_id, 3, 1), 8, None),
+            (envelope(cluster_id, 3, 7), 7, None),
         ] {
             let request = sender.request(to, ());
             assert_eq!(receiver.open(request.metadata()).ok(), expected, "{sender:?} to {to}");

@@ -39,9 +39,9 @@ impl LastEventTime {
     ) -> Result<T, Elapsed> {
         let mut work = pin!(work);
         loop {
-            let left = limit.saturating_sub(Duration::from_millis(self.elapsed_millis()));
-            let result = timeout(left, &mut work).await;
-            if result.is_ok() || left.is_zero() {
+            let remaining = limit.saturating_sub(Duration::from_millis(self.elapsed_millis()));
+            let result = timeout(remaining, &mut work).await;
+            if result.is_ok() || remaining.is_zero() {
                 return result;
             }
         }

@@ -125,15 +125,15 @@ impl RpcHandler {
 
     /// Stores the data keys that the leader sent with entries or a snapshot, and flushes them to
     /// disk.
-    async fn take_keys(&self, sent: Vec<v1::DataKey>) -> Result<(), Status> {
-        if sent.is_empty() {
+    async fn take_keys(&self, received: Vec<v1::DataKey>) -> Result<(), Status> {
+        if received.is_empty() {
             return Ok(());
         }
-        let sent = wire::data_keys_from(sent)?;
+        let received = wire::data_keys_from(received)?;
         let keys = Arc::clone(&self.keys);
         let in_use = self.views.borrow().state.epoch();
-        let taken = simulation::blocking(move || keys.take(&sent, in_use)).await;
-        taken.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
+        let result = simulation::blocking(move || keys.take(&received, in_use)).await;
+        result.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
     }
 
     /// Decodes a leader's entries or heartbeat, and checks them against the committed entries.
@@ -192,14 +192,14 @@ fn check_vote_owner(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Sta
 impl RpcHandler {
     /// Reads a received snapshot in full.
     async fn read_whole(&self, name: &str) -> Result<View, Status> {
-        let folder = Arc::clone(&self.snapshots);
+        let dir = Arc::clone(&self.snapshots);
         let name = name.to_owned();
         let ring = self.keys.ring();
         let cluster = self.own.cluster;
-        let read = move || read_view(&name, folder.as_ref(), &ring, cluster);
-        let read = simulation::blocking(read).await;
-        let read = read.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
-        read.map_err(|error| Status::invalid_argument(error.to_string()))
+        let read_snapshot = move || read_view(&name, dir.as_ref(), &ring, cluster);
+        let result = simulation::blocking(read_snapshot).await;
+        let result = result.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
+        result.map_err(|error| Status::invalid_argument(error.to_string()))
     }
 }
 
@@ -218,10 +218,10 @@ impl RaftCalls for RpcHandler {
         conflict::check_candidate(&self.raft, term_bounds).await?;
         let is_pre_vote = message.is_pre_vote;
         let current = self.raft.server_metrics().borrow_watched().vote;
-        let asked = wire::vote_request_from(message, current).map_err(decode_error)?;
-        let answer =
-            if is_pre_vote { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
-        Ok(Response::new(wire::vote_response_to(&answer.map_err(raft_stopped)?)))
+        let vote_request = wire::vote_request_from(message, current).map_err(decode_error)?;
+        let response =
+            if is_pre_vote { self.raft.pre_vote(vote_request).await } else { self.raft.vote(vote_request).await };
+        Ok(Response::new(wire::vote_response_to(&response.map_err(raft_stopped)?)))
     }
 
     async fn heartbeat(
@@ -241,12 +241,12 @@ impl RaftCalls for RpcHandler {
         let from = self.authenticate(&request)?;
         let (sender, appends) = mpsc::channel::<AppendEntriesRequest<Types>>(APPENDS_WAITING);
         tokio::spawn(read_appends(self.clone(), from, request.into_inner(), sender));
-        let answers = self.raft.stream_append(ReceiverStream::new(appends));
-        let answers = answers.map(|answer| match answer {
+        let responses = self.raft.stream_append(ReceiverStream::new(appends));
+        let responses = responses.map(|response| match response {
             Ok(result) => Ok(wire::appended_to(&result)),
             Err(fatal) => Err(raft_stopped(fatal)),
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn snapshot(
@@ -275,14 +275,14 @@ impl RaftCalls for RpcHandler {
         }
         let ids: Vec<_> = view.term_bounds().into_iter().map(Some).collect();
         self.conflict.check(&self.raft, &self.log, LeaderLog::of_ids(vote, &ids)).await?;
-        let folder = Arc::clone(&self.snapshots);
+        let dir = Arc::clone(&self.snapshots);
         let name = incoming.0.name().to_owned();
         let file =
-            SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
+            SnapshotFile { folder: dir, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
         self.member(from)?;
-        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
-        Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&answer.vote)) }))
+        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
+        Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&response.vote)) }))
     }
 
     async fn hand_over(
@@ -290,9 +290,9 @@ impl RaftCalls for RpcHandler {
         request: Request<v1::RaftHandOverRequest>,
     ) -> Result<Response<v1::RaftHandOverResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().from.as_ref())?;
-        let asked = wire::hand_over_from(request.into_inner()).map_err(decode_error)?;
-        let answer = self.raft.handle_transfer_leader(asked).await.map_err(raft_stopped)?;
-        Ok(Response::new(v1::RaftHandOverResponse { accepted: answer.is_ok() }))
+        let transfer = wire::hand_over_from(request.into_inner()).map_err(decode_error)?;
+        let response = self.raft.handle_transfer_leader(transfer).await.map_err(raft_stopped)?;
+        Ok(Response::new(v1::RaftHandOverResponse { accepted: response.is_ok() }))
     }
 
     async fn read_index(
@@ -301,7 +301,7 @@ impl RaftCalls for RpcHandler {
     ) -> Result<Response<v1::ReadIndexResponse>, Status> {
         self.authenticate(&request)?;
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => Ok(Response::new(v1::ReadIndexResponse { index: read.index() })),
+            Ok((log_id, _)) => Ok(Response::new(v1::ReadIndexResponse { index: log_id.index() })),
             Err(RaftError::APIError(_)) => Err(not_the_leader()),
             Err(RaftError::Fatal(fatal)) => Err(raft_stopped(fatal)),
         }
@@ -335,12 +335,12 @@ impl RaftCalls for RpcHandler {
             // comes from that manager and cannot be verified here.
             actor.node = from;
         }
-        let written = self.batcher.write(Proposal(Arc::new(command))).await;
-        match written.map_err(|RaftStopped| raft_stopped("this manager is stopping"))? {
-            Ok(written) => {
-                let outcome = written.data.0.expect("a command has an outcome");
+        let result = self.batcher.write(Proposal(Arc::new(command))).await;
+        match result.map_err(|RaftStopped| raft_stopped("this manager is stopping"))? {
+            Ok(response) => {
+                let outcome = response.data.0.expect("a command has an outcome");
                 let outcome = Some(codec::outcome_to(&outcome));
-                Ok(Response::new(v1::ProposeResponse { index: written.log_id.index(), outcome }))
+                Ok(Response::new(v1::ProposeResponse { index: response.log_id.index(), outcome }))
             }
             // Leadership may have been lost after the command was appended, so the outcome is
             // unknown.
@@ -394,10 +394,10 @@ async fn read_appends(
 struct IncomingSnapshot(Arc<DraftFile>, Arc<dyn Folder>);
 
 impl IncomingSnapshot {
-    fn new(folder: &Arc<dyn Folder>) -> Self {
+    fn new(dir: &Arc<dyn Folder>) -> Self {
         let number = u64::from_le_bytes(entropy::random());
         let name = format!("incoming-{number:016x}{DRAFT_SUFFIX}");
-        Self(DraftFile::new(folder, name), Arc::clone(folder))
+        Self(DraftFile::new(dir, name), Arc::clone(dir))
     }
 
     async fn fill(
@@ -405,23 +405,23 @@ impl IncomingSnapshot {
         pieces: &mut Streaming<v1::RaftSnapshotPiece>,
         progress: &LastEventTime,
     ) -> Result<(), Status> {
-        let failed = |error: std::io::Error| Status::internal(format!("snapshot: {error}"));
-        let file = self.1.create(self.0.name()).map_err(failed)?;
+        let to_status = |error: std::io::Error| Status::internal(format!("snapshot: {error}"));
+        let file = self.1.create(self.0.name()).map_err(to_status)?;
         let mut length = 0_u64;
         while let Some(piece) = pieces.message().await? {
             let Some(v1::raft_snapshot_piece::Piece::Bytes(bytes)) = piece.piece else {
                 return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
-            let more = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            let next = length.saturating_add(more);
-            if next > SNAPSHOT_FILE_BYTES_MAX {
+            let piece_len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            let new_length = length.saturating_add(piece_len);
+            if new_length > SNAPSHOT_FILE_BYTES_MAX {
                 return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));
             }
             let file = Arc::clone(&file);
-            let at = length;
-            let written = simulation::blocking(move || file.write_at(at, &bytes)).await;
-            written.flatten().map_err(failed)?;
-            length = next;
+            let offset = length;
+            let written = simulation::blocking(move || file.write_at(offset, &bytes)).await;
+            written.flatten().map_err(to_status)?;
+            length = new_length;
             progress.record();
         }
         Ok(())

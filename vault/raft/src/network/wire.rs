@@ -22,12 +22,12 @@ pub fn data_keys_to(keys: &ExportedKeys) -> Vec<v1::DataKey> {
 }
 
 pub fn data_keys_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
-    let read = keys.into_iter().map(|one| {
-        let bytes = Zeroizing::new(one.key);
+    let decoded = keys.into_iter().map(|data_key| {
+        let bytes = Zeroizing::new(data_key.key);
         let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
-        Some((Epoch(one.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
+        Some((Epoch(data_key.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
     });
-    read.collect::<Option<ExportedKeys>>()
+    decoded.collect::<Option<ExportedKeys>>()
         .ok_or_else(|| Status::invalid_argument("invalid data keys"))
 }
 
@@ -78,11 +78,11 @@ pub(super) fn vote_request_from(
     request: v1::RaftVoteRequest,
     current: Vote,
 ) -> Result<VoteRequest<Types>, CodecError> {
-    let mut asked = VoteRequest::<Types>::new(vote_from(request.vote)?, request.last.map(id_from));
-    let is_next_term = current.leader_id.term.checked_add(1) == Some(asked.vote.leader_id.term);
-    asked.leadership_transfer_from =
+    let mut decoded = VoteRequest::<Types>::new(vote_from(request.vote)?, request.last.map(id_from));
+    let is_next_term = current.leader_id.term.checked_add(1) == Some(decoded.vote.leader_id.term);
+    decoded.leadership_transfer_from =
         (request.is_leadership_transfer && is_next_term).then_some(current);
-    Ok(asked)
+    Ok(decoded)
 }
 
 pub(super) fn vote_response_to(response: &VoteResponse<Types>) -> v1::RaftVoteResponse {
@@ -147,14 +147,14 @@ pub(super) fn append_from(
 
 pub(super) fn appended_to(result: &AppendResult<Types>) -> v1::RaftAppendResponse {
     use v1::raft_append_response::Answer;
-    let answer = match result {
-        Ok(upto) => Answer::Appended(v1::RaftAppended { upto: upto.as_ref().map(id_to) }),
+    let outcome = match result {
+        Ok(last_id) => Answer::Appended(v1::RaftAppended { upto: last_id.as_ref().map(id_to) }),
         Err(AppendError::Conflict { log_id: expected, hint: _ }) => {
             Answer::Conflict(v1::RaftConflict { expected: Some(id_to(expected)) })
         }
         Err(AppendError::HigherVote(vote)) => Answer::HigherVote(vote_to(vote)),
     };
-    v1::RaftAppendResponse { answer: Some(answer) }
+    v1::RaftAppendResponse { answer: Some(outcome) }
 }
 
 pub(super) fn appended_from(

@@ -77,20 +77,20 @@ impl Group {
     pub(crate) fn create(&self) -> Result<(), GroupError> {
         let mut attempts =
             (0..CREATE_ATTEMPTS_MAX).map(|_| DirBuilder::new().recursive(true).create(&self.path));
-        let made = attempts
-            .find(|made| !made.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
-        made.unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
+        let created = attempts
+            .find(|attempt| !attempt.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
+        created.unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
             .map_err(at(&self.path.to_string_lossy()))?;
         for (group, settings) in [(self.all(), &self.of_all), (&self.path, &self.of_task)] {
             // Make the group readable, because runtimes such as the JVM read their limits from it.
             fs::set_permissions(group, fs::Permissions::from_mode(0o755)).map_err(at("chmod"))?;
             settings.iter().try_for_each(|setting| self.set(group, setting))?;
         }
-        let taken = [self.closed_ports.as_slice(), &self.reserved_ports].concat();
-        if taken.is_empty() {
+        let unbindable = [self.closed_ports.as_slice(), &self.reserved_ports].concat();
+        if unbindable.is_empty() {
             return Ok(());
         }
-        close_ports(&self.path, &taken, &self.closed_ports).map_err(at("blocking the node port"))
+        close_ports(&self.path, &unbindable, &self.closed_ports).map_err(at("blocking the node port"))
     }
 
     fn set(&self, group: &Path, setting: &Setting) -> Result<(), GroupError> {
@@ -138,6 +138,6 @@ impl Group {
     }
 }
 
-pub(super) fn close_ports(group: &Path, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
-    filters::close_ports(File::open(group)?.as_fd(), to_bind, to_connect)
+pub(super) fn close_ports(group: &Path, bind_ports: &[u16], connect_ports: &[u16]) -> io::Result<()> {
+    filters::close_ports(File::open(group)?.as_fd(), bind_ports, connect_ports)
 }

@@ -31,9 +31,9 @@ impl Controller {
         }
     }
 
-    fn parse_list(words: &str) -> Vec<Self> {
-        let is_there = |one: &Self| words.split([',', ' ', '\n']).any(|word| word == one.word());
-        Self::ALL.into_iter().filter(is_there).collect()
+    fn parse_list(names: &str) -> Vec<Self> {
+        let is_listed = |controller: &Self| names.split([',', ' ', '\n']).any(|word| word == controller.word());
+        Self::ALL.into_iter().filter(is_listed).collect()
     }
 }
 
@@ -50,36 +50,36 @@ pub(super) struct Hierarchy {
 /// Returns the usable hierarchies in which a group with this name can be created.
 pub(super) fn find(name: &str) -> Vec<Hierarchy> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let all = parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
-    all.into_iter().filter_map(|hierarchy| hierarchy.detect_features(name)).collect()
+    let hierarchies = parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+    hierarchies.into_iter().filter_map(|hierarchy| hierarchy.detect_features(name)).collect()
 }
 
 /// Parses `/proc/self/cgroup` and `/proc/self/mountinfo`. Neither lists the v2 controllers.
 fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
-    let hierarchy = |line: &str| {
-        let (words, own) = line.split_once(':')?.1.split_once(':')?;
-        let is_v2 = words.is_empty();
-        let controllers = Controller::parse_list(words);
+    let parse_line = |line: &str| {
+        let (names, group) = line.split_once(':')?.1.split_once(':')?;
+        let is_v2 = names.is_empty();
+        let controllers = Controller::parse_list(names);
         // Later mounts hide earlier ones.
-        let (mount, own) = mounts.lines().rev().find_map(|line| {
-            let (place, kind) = line.split_once(" - ")?;
-            let is_it = match kind.split(' ').collect::<Vec<_>>()[..] {
+        let (mount, relative) = mounts.lines().rev().find_map(|line| {
+            let (mount_info, kind) = line.split_once(" - ")?;
+            let is_match = match kind.split(' ').collect::<Vec<_>>()[..] {
                 ["cgroup2", ..] => is_v2,
                 ["cgroup", _, options] => {
                     !controllers.is_empty() && Controller::parse_list(options) == controllers
                 }
                 _ => false,
             };
-            let mut place = place.split(' ').skip(3).filter(|_| is_it);
-            let own = Path::new(own).strip_prefix(place.next()?).ok()?;
-            Some((PathBuf::from(place.next()?), own))
+            let mut fields = mount_info.split(' ').skip(3).filter(|_| is_match);
+            let relative = Path::new(group).strip_prefix(fields.next()?).ok()?;
+            Some((PathBuf::from(fields.next()?), relative))
         })?;
         // If this process is already in the daemon's child group, use the parent as the base. This
         // happens when a supervisor that was moved there starts the next daemon.
-        let base = mount.join(own.parent().filter(|_| own.ends_with(DAEMON)).unwrap_or(own));
+        let base = mount.join(relative.parent().filter(|_| relative.ends_with(DAEMON)).unwrap_or(relative));
         Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
     };
-    groups.lines().filter_map(hierarchy).collect()
+    groups.lines().filter_map(parse_line).collect()
 }
 
 impl Hierarchy {
@@ -87,24 +87,24 @@ impl Hierarchy {
     fn detect_features(mut self, name: &str) -> Option<Self> {
         // Check for a file that only cgroups have, because another mount may hide this one.
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
-        let all = self.base.join(name);
+        let parent = self.base.join(name);
         let probe = self.base.join(name).join("probe");
         // Remove groups left by helpers that were killed. The kernel keeps any that are still in
         // use.
-        for group in fs::read_dir(&all).into_iter().flatten().flatten() {
+        for group in fs::read_dir(&parent).into_iter().flatten().flatten() {
             fs::remove_dir(group.path()).ok();
         }
         fs::create_dir_all(&probe).ok()?;
         self.closes_ports = self.is_v2 && close_ports(&probe, &[], &[]).is_ok();
-        fs::remove_dir(probe).and_then(|()| fs::remove_dir(all)).ok();
+        fs::remove_dir(probe).and_then(|()| fs::remove_dir(parent)).ok();
         if self.is_v2 {
-            let offered = fs::read_to_string(self.base.join("cgroup.controllers"));
-            self.controllers = Controller::parse_list(&offered.unwrap_or_default());
+            let available = fs::read_to_string(self.base.join("cgroup.controllers"));
+            self.controllers = Controller::parse_list(&available.unwrap_or_default());
             if self.delegate().is_none() {
                 self.controllers.clear();
             }
         }
-        Some(self).filter(|found| found.closes_ports || !found.controllers.is_empty())
+        Some(self).filter(|hierarchy| hierarchy.closes_ports || !hierarchy.controllers.is_empty())
     }
 
     /// Returns `ports` if this hierarchy can block ports, and an empty list otherwise.
@@ -114,9 +114,9 @@ impl Hierarchy {
 
     /// Returns the setting that enables the controllers for a group's children, if one is needed.
     pub(super) fn delegation(&self) -> Option<Setting> {
-        let words: Vec<_> = self.controllers.iter().map(|one| format!("+{}", one.word())).collect();
-        (self.is_v2 && !words.is_empty())
-            .then(|| Setting::new("cgroup.subtree_control", words.join(" ")))
+        let names: Vec<_> = self.controllers.iter().map(|controller| format!("+{}", controller.word())).collect();
+        (self.is_v2 && !names.is_empty())
+            .then(|| Setting::new("cgroup.subtree_control", names.join(" ")))
     }
 
     /// Enables the controllers for the children of the daemon's group.
@@ -141,14 +141,14 @@ impl Hierarchy {
     /// to services. Adding children to any other group would prevent systemd from running the
     /// service's reload command in that group.
     fn is_ours(&self, processes: &str) -> bool {
-        let has = |mark| rustix::fs::getxattr(&self.base, mark, &mut [0; 8]).is_ok();
+        let has_xattr = |attribute| rustix::fs::getxattr(&self.base, attribute, &mut [0; 8]).is_ok();
         let is_cofferd = |process| {
             fs::read_to_string(format!("/proc/{process}/comm"))
                 .is_ok_and(|name| name.starts_with("cofferd"))
         };
         let has_systemd = Path::new("/run/systemd/system").exists();
-        has("trusted.delegate")
-            || has("user.delegate")
+        has_xattr("trusted.delegate")
+            || has_xattr("user.delegate")
             || !has_systemd && processes.lines().all(is_cofferd)
     }
 
@@ -194,8 +194,8 @@ mod tests {
             ),
             ("2:cpu,cpuacct:/elsewhere\n1:pids:/", v1, &[]),
         ] {
-            let found: Vec<_> = parse(groups, mounts).into_iter().map(|one| one.base).collect();
-            assert_eq!(found, expected.iter().map(PathBuf::from).collect::<Vec<_>>(), "{groups}");
+            let bases: Vec<_> = parse(groups, mounts).into_iter().map(|hierarchy| hierarchy.base).collect();
+            assert_eq!(bases, expected.iter().map(PathBuf::from).collect::<Vec<_>>(), "{groups}");
         }
     }
 }

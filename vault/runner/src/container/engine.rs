@@ -98,8 +98,8 @@ impl Engine {
 
     /// Checks that the engine responds promptly.
     pub async fn ping(&self) -> Result<(), LocalError> {
-        let nothing = (JSON, String::new());
-        self.local.answer(Method::GET, "/_ping", nothing, ENGINE_RESPONSE_TIMEOUT).await.map(drop)
+        let empty_body = (JSON, String::new());
+        self.local.answer(Method::GET, "/_ping", empty_body, ENGINE_RESPONSE_TIMEOUT).await.map(drop)
     }
 
     /// Sends a signal to a container's init process. A container that has exited cannot be
@@ -117,14 +117,14 @@ impl Engine {
         tag: &str,
         registry: &str,
     ) -> Result<(), LocalError> {
-        let from = quoted(repository);
+        let repository = quoted(repository);
         let tag = quoted(tag);
-        let path = format!("/images/create?fromImage={from}&tag={tag}");
+        let path = format!("/images/create?fromImage={repository}&tag={tag}");
         let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
-        let nothing = (JSON, String::new());
-        let mut answer = self.local.open_with(Method::POST, &path, nothing, header).await?;
+        let empty_body = (JSON, String::new());
+        let mut response = self.local.open_with(Method::POST, &path, empty_body, header).await?;
         let mut line = Vec::new();
-        while let Some(data) = next(&mut answer).await? {
+        while let Some(data) = next(&mut response).await? {
             for part in data.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(part);
                 refuse_error(&mut line)?;
@@ -151,7 +151,7 @@ impl Engine {
 
     /// Returns the host ports that a running container publishes.
     pub async fn ports(&self, container: &str) -> Result<Vec<Port>, LocalError> {
-        let port = |port: ListedPort| {
+        let to_port = |port: ListedPort| {
             let protocol = Protocol::parse_word(&port.r#type)?;
             Some(Port {
                 protocol,
@@ -161,7 +161,7 @@ impl Engine {
             })
         };
         let listed = self.list("", json!({"id": [container]})).await?.into_iter().next();
-        Ok(listed.and_then(|one| one.ports).into_iter().flatten().filter_map(port).collect())
+        Ok(listed.and_then(|container| container.ports).into_iter().flatten().filter_map(to_port).collect())
     }
 
     async fn list(
@@ -206,9 +206,9 @@ impl Engine {
     ) -> Result<Vec<VolumeUser>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
         let path = format!("/volumes?filters={}", quoted(&filters));
-        let known: VolumeList = self.local.call_as(Method::GET, &path, None).await?;
-        let known = known.volumes.iter().flatten().map(|volume| volume.name.as_str());
-        let names: BTreeSet<&str> = known.chain(expected.iter().map(String::as_str)).collect();
+        let listing: VolumeList = self.local.call_as(Method::GET, &path, None).await?;
+        let listed = listing.volumes.iter().flatten().map(|volume| volume.name.as_str());
+        let names: BTreeSet<&str> = listed.chain(expected.iter().map(String::as_str)).collect();
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -219,26 +219,26 @@ impl Engine {
     pub async fn sweep(
         &self,
         node_id: &str,
-        is_held: impl Fn(&str) -> bool,
+        is_active: impl Fn(&str) -> bool,
     ) -> Result<(), LocalError> {
         let filters = json!({"label": [format!("{NODE_LABEL}={node_id}")]});
-        let mut last = Ok(());
+        let mut outcome = Ok(());
         for ListedContainer { id, labels, .. } in self.list("all=1&", filters).await? {
             let task =
-                labels.as_ref().and_then(|all| all.get(TASK_LABEL)).map_or("", String::as_str);
-            if !is_held(task) {
+                labels.as_ref().and_then(|labels| labels.get(TASK_LABEL)).map_or("", String::as_str);
+            if !is_active(task) {
                 tracing::warn!(task, "removing an orphaned container");
                 // Keep going if one removal fails.
-                last = self.remove(&id).await.and(last);
+                outcome = self.remove(&id).await.and(outcome);
             }
         }
-        last
+        outcome
     }
 }
 
 /// Selects the containers that use a driver's volumes.
 fn users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
-    let user = |ListedContainer { id, state, names, labels, mounts, .. }| {
+    let to_user = |ListedContainer { id, state, names, labels, mounts, .. }| {
         // A link from another container appears as a second name, prefixed with that container's
         // name.
         let mut names = names.iter().flatten().filter_map(|name| name.strip_prefix('/'));
@@ -248,7 +248,7 @@ fn users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
         let labels = labels.unwrap_or_default();
         (!volumes.is_empty()).then_some(VolumeUser { id, name, volumes, state, labels })
     };
-    containers.into_iter().filter_map(user).collect()
+    containers.into_iter().filter_map(to_user).collect()
 }
 
 /// Checks one line of an image pull's progress output, and fails if the line reports an error. A
@@ -257,9 +257,9 @@ fn refuse_error(line: &mut Vec<u8>) -> Result<(), LocalError> {
     if !line.ends_with(b"\n") {
         return Ok(());
     }
-    let said = serde_json::from_slice::<Value>(&std::mem::take(line)).unwrap_or_default();
+    let progress = serde_json::from_slice::<Value>(&std::mem::take(line)).unwrap_or_default();
     let status = hyper::StatusCode::BAD_GATEWAY;
-    said["error"]
+    progress["error"]
         .as_str()
         .map_or(Ok(()), |text| Err(LocalError::Refused { status, text: text.to_owned() }))
 }
@@ -276,17 +276,17 @@ mod tests {
 
     #[test]
     fn containers_are_found_by_volume_driver() {
-        let ours = json!({"Type": "volume", "Name": "shop", "Driver": "coffer"});
-        let other = json!({"Type": "volume", "Name": "data", "Driver": "local"});
+        let coffer_volume = json!({"Type": "volume", "Name": "shop", "Driver": "coffer"});
+        let local_volume = json!({"Type": "volume", "Name": "data", "Driver": "local"});
         let bind = json!({"Type": "bind", "Source": "/srv"});
         let containers = json!([
-            {"Id": "1", "State": "running", "Names": ["/db/web", "/web.1.x"], "Mounts": [bind, other, ours]},
-            {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, other]},
-            {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [ours]},
+            {"Id": "1", "State": "running", "Names": ["/db/web", "/web.1.x"], "Mounts": [bind, local_volume, coffer_volume]},
+            {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, local_volume]},
+            {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [coffer_volume]},
         ]);
-        let found = users(serde_json::from_value(containers).unwrap(), "coffer");
-        let found: Vec<_> =
-            found.iter().map(|one| (one.name.as_str(), one.volumes.concat())).collect();
-        assert_eq!(found, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
+        let volume_users = users(serde_json::from_value(containers).unwrap(), "coffer");
+        let actual: Vec<_> =
+            volume_users.iter().map(|user| (user.name.as_str(), user.volumes.concat())).collect();
+        assert_eq!(actual, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
     }
 }

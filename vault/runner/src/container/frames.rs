@@ -52,10 +52,10 @@ mod tests {
     use super::*;
 
     /// Decodes the input in chunks of `size` bytes, and returns standard output and standard error.
-    fn streams(all: &[u8], size: usize) -> [Vec<u8>; 2] {
+    fn streams(input: &[u8], size: usize) -> [Vec<u8>; 2] {
         let mut frames = Frames::default();
         let mut streams = [Vec::new(), Vec::new()];
-        for mut chunk in all.chunks(size) {
+        for mut chunk in input.chunks(size) {
             while let Some((is_stderr, part)) = frames.next(&mut chunk) {
                 streams[usize::from(is_stderr)].extend_from_slice(part);
             }
@@ -65,13 +65,13 @@ mod tests {
 
     #[test]
     fn streams_are_separated_for_any_chunk_size() {
-        let piece = |stream: u8, text: &str| {
+        let frame = |stream: u8, text: &str| {
             let length = u32::try_from(text.len()).unwrap().to_be_bytes();
             [&[stream, 0, 0, 0][..], &length, text.as_bytes()].concat()
         };
-        let all = [piece(1, "out"), piece(2, ""), piece(2, "errors"), piece(1, "more")].concat();
-        for size in 1..=all.len() {
-            assert_eq!(streams(&all, size), [b"outmore".to_vec(), b"errors".to_vec()], "{size}");
+        let input = [frame(1, "out"), frame(2, ""), frame(2, "errors"), frame(1, "more")].concat();
+        for size in 1..=input.len() {
+            assert_eq!(streams(&input, size), [b"outmore".to_vec(), b"errors".to_vec()], "{size}");
         }
     }
 }

@@ -69,10 +69,10 @@ async fn serve(daemon: &Arc<AsyncChannel>) -> Result<Option<TaskEnd>, HelperErro
     let Ok(Some(begin)) = daemon.receive().await else { return Ok(None) };
     let (plan, registry, mounts) = decode_begin(begin)?;
     let engine = Engine::at(plan.engine.clone());
-    let ended = run_container(daemon, &engine, &plan, registry, mounts).await;
+    let outcome = run_container(daemon, &engine, &plan, registry, mounts).await;
     // A failed removal does not change the outcome. The daemon cleans up leftover containers.
     engine.remove(&plan.name).await.ok();
-    ended
+    outcome
 }
 
 fn decode_begin(begin: Message) -> Result<(Plan, String, TaskMounts), HelperError> {
@@ -93,8 +93,8 @@ async fn run_container(
     registry: String,
     mounts: TaskMounts,
 ) -> Result<Option<TaskEnd>, HelperError> {
-    let CreatedContainer { container, warnings, check, placed } = tokio::select! {
-        made = create(engine, plan, registry, mounts) => made?,
+    let CreatedContainer { container, warnings, check, placed: staged } = tokio::select! {
+        created = create(engine, plan, registry, mounts) => created?,
         // No message is expected yet, so this means that the socket has closed.
         _ = daemon.receive() => return Ok(None),
     };
@@ -103,14 +103,14 @@ async fn run_container(
         plan.test = test_of(&check);
     }
     let check = if check.is_null() { String::new() } else { check.to_string() };
-    let made = Report::Created { container: container.clone(), warnings, check };
-    daemon.send(&made.encode()).await.ok();
-    let go = daemon.receive().await.ok().flatten();
-    if go.is_none_or(|go| Request::decode(&go.bytes) != Ok(Request::Go)) {
+    let report = Report::Created { container: container.clone(), warnings, check };
+    daemon.send(&report.encode()).await.ok();
+    let message = daemon.receive().await.ok().flatten();
+    if message.is_none_or(|message| Request::decode(&message.bytes) != Ok(Request::Go)) {
         return Ok(None);
     }
     let init_pid = tokio::select! {
-        started = start(engine, &container, placed) => started?,
+        started = start(engine, &container, staged) => started?,
         // The daemon is no longer waiting for the container.
         _ = daemon.receive() => return Ok(None),
     };
@@ -137,48 +137,48 @@ async fn create(
     let path = format!("/images/{}/json", plan.image());
     let image = match engine.local.call(Method::GET, &path, None).await {
         Err(error) if error.is_not_found() => {
-            let failed = |source| HelperError::Pull { image: plan.image(), source };
-            engine.pull(&plan.repository, &plan.tag, &registry).await.map_err(failed)?;
+            let pull_error = |source| HelperError::Pull { image: plan.image(), source };
+            engine.pull(&plan.repository, &plan.tag, &registry).await.map_err(pull_error)?;
             engine.local.call(Method::GET, &path, None).await?
         }
-        known => known?,
+        response => response?,
     };
     drop(registry);
     let check = image["Config"]["Healthcheck"].clone();
     let check = if plan.uses_own_test { check } else { Value::Null };
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
-    let serving = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
-    let placed =
-        StagedMounts::new(serving, &plan.staging_dir, mounts).map_err(HelperError::Mount)?;
+    let engine_pid = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
+    let staged =
+        StagedMounts::new(engine_pid, &plan.staging_dir, mounts).map_err(HelperError::Mount)?;
     let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
     let path = format!("/containers/create?name={}", quoted(&plan.name));
-    let made = engine.local.call(Method::POST, &path, Some(body)).await?;
-    let container = made["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
+    let response = engine.local.call(Method::POST, &path, Some(body)).await?;
+    let container = response["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
     if !plan.links.is_empty() {
         let links = links::archive(&plan.links).map_err(HelperError::Mount)?;
         engine.unpack(&container, links).await?;
     }
-    let warnings = made["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let warnings = response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut warnings = warnings.collect::<Vec<_>>();
     let is_short = check.to_string().len() <= CHECK_BYTES_MAX;
     if !is_short {
         warnings.push("the image's health check is too long to be used");
     }
     let check = if is_short { check } else { Value::Null };
-    Ok(CreatedContainer { container, warnings: warnings.join("; "), check, placed })
+    Ok(CreatedContainer { container, warnings: warnings.join("; "), check, placed: staged })
 }
 
 /// Starts the container. Returns its init PID, or 0 if it has already exited.
-async fn start(engine: &Engine, container: &str, placed: StagedMounts) -> Result<u32, HelperError> {
+async fn start(engine: &Engine, container: &str, staged: StagedMounts) -> Result<u32, HelperError> {
     let path = format!("/containers/{container}/start");
     let started = engine.local.call(Method::POST, &path, None).await;
     // By now the container either has the mounts or has failed to start.
-    drop(placed);
+    drop(staged);
     started?;
-    let known =
+    let details =
         engine.local.call(Method::GET, &format!("/containers/{container}/json"), None).await?;
-    let pid = known["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+    let pid = details["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
     Ok(pid.ok_or(LocalError::Missing("a container PID"))?)
 }
 
@@ -191,14 +191,14 @@ async fn watch(
     init_pid: u32,
 ) -> Result<Option<TaskEnd>, HelperError> {
     let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
-    let mut ending = pin!(wait_for_exit(engine, &container));
+    let mut exit = pin!(wait_for_exit(engine, &container));
     let mut deadline = None::<Instant>;
-    let mut probe = None;
-    let mut notifying = None;
+    let mut probe_exec = None;
+    let mut notify_exec = None;
     let code = loop {
         let kill_at = deadline.unwrap_or_else(Instant::now);
         tokio::select! {
-            code = &mut ending => break code?,
+            code = &mut exit => break code?,
             () = sleep_until(kill_at), if deadline.is_some() => {
                 // Retry if the engine is temporarily unavailable.
                 let killed = engine.signal(&container, KILL).await;
@@ -213,20 +213,20 @@ async fn watch(
                     }
                     Request::Stop { signal, grace_ms } => {
                         engine.signal(&container, signal).await.ok();
-                        let asked = Instant::now().checked_add(Duration::from_millis(grace_ms));
-                        deadline = deadline.into_iter().chain(asked).min();
+                        let requested = Instant::now().checked_add(Duration::from_millis(grace_ms));
+                        deadline = deadline.into_iter().chain(requested).min();
                     }
                     Request::Probe { number } => {
-                        let outcome = move |end| Report::Probed { number, end };
-                        probe = start_exec(daemon, engine, &container, &plan.test, outcome).await.ok();
+                        let to_report = move |end| Report::Probed { number, end };
+                        probe_exec = start_exec(daemon, engine, &container, &plan.test, to_report).await.ok();
                     }
-                    Request::EndProbe => drop(kill_exec(engine, &container, probe.take()).await),
+                    Request::EndProbe => drop(kill_exec(engine, &container, probe_exec.take()).await),
                     Request::Notify { number, notification } => {
                         // A command that a previous daemon started may still be running.
-                        kill_exec(engine, &container, notifying.take()).await.ok();
-                        notifying = notify(daemon, engine, (&container, init_pid), number, notification).await;
+                        kill_exec(engine, &container, notify_exec.take()).await.ok();
+                        notify_exec = notify(daemon, engine, (&container, init_pid), number, notification).await;
                     }
-                    Request::EndNotify => drop(kill_exec(engine, &container, notifying.take()).await),
+                    Request::EndNotify => drop(kill_exec(engine, &container, notify_exec.take()).await),
                     Request::Unknown => {}
                     Request::Begin | Request::Mapped | Request::Go => {
                         return Err(HelperError::Message);
@@ -246,17 +246,17 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
     let mut reachable_at = Instant::now();
     loop {
         let request_start = Instant::now();
-        let waiting = async {
-            let mut answer = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
+        let wait_request = async {
+            let mut response = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
             let mut text = Vec::new();
-            while let Some(data) = next(&mut answer).await? {
+            while let Some(data) = next(&mut response).await? {
                 text.extend_from_slice(&data);
             }
-            let ended: Value = serde_json::from_slice(&text)?;
-            let code = ended["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
+            let exit_info: Value = serde_json::from_slice(&text)?;
+            let code = exit_info["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
             code.ok_or(LocalError::Missing("an exit code"))
         };
-        match waiting.await {
+        match wait_request.await {
             Err(LocalError::Refused { status, text }) => {
                 return Err(LocalError::Refused { status, text });
             }
@@ -271,7 +271,7 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
                 }
                 sleep(RETRY_DELAY).await;
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -284,10 +284,10 @@ async fn notify(
     number: u32,
     notification: Notification,
 ) -> Option<String> {
-    let outcome = move |end| Report::Notified { number, end };
+    let to_report = move |end| Report::Notified { number, end };
     let code = match notification {
         Notification::Command(line) => {
-            return start_exec(daemon, engine, container, &shell(line), outcome).await.ok();
+            return start_exec(daemon, engine, container, &shell(line), to_report).await.ok();
         }
         Notification::HandledSignal(signal) if !has_handler(init_pid, signal) => {
             Notification::NO_HANDLER
@@ -296,7 +296,7 @@ async fn notify(
             engine.signal(container, signal).await.map_or(Notification::NOT_SENT, |()| 0)
         }
     };
-    daemon.send(&outcome(TaskEnd::Exited(code)).encode()).await.ok();
+    daemon.send(&to_report(TaskEnd::Exited(code)).encode()).await.ok();
     None
 }
 
@@ -306,26 +306,26 @@ async fn start_exec(
     engine: &Engine,
     container: &str,
     command: &[String],
-    outcome: impl Fn(TaskEnd) -> Report + Send + 'static,
+    to_report: impl Fn(TaskEnd) -> Report + Send + 'static,
 ) -> Result<String, LocalError> {
     let body = json!({"Cmd": command, "AttachStdout": true, "AttachStderr": true});
-    let made =
+    let response =
         engine.local.call(Method::POST, &format!("/containers/{container}/exec"), Some(body)).await;
-    let exec = match made.map(|made| made["Id"].as_str().map(str::to_owned)) {
+    let exec = match response.map(|response| response["Id"].as_str().map(str::to_owned)) {
         Ok(Some(exec)) => exec,
-        failed => {
+        failure => {
             // The container or the engine is stopping. A command that cannot start counts as failed.
             let end = TaskEnd::Exited(125);
-            daemon.send(&outcome(end).encode()).await.ok();
-            return Err(failed.err().unwrap_or(LocalError::Missing("an exec ID")));
+            daemon.send(&to_report(end).encode()).await.ok();
+            return Err(failure.err().unwrap_or(LocalError::Missing("an exec ID")));
         }
     };
     let daemon = Arc::clone(daemon);
     let engine = engine.clone();
-    let running = exec.clone();
+    let exec_id = exec.clone();
     tokio::spawn(async move {
-        let code = wait_for_exec(&engine, &running).await.unwrap_or(125);
-        let report = outcome(TaskEnd::Exited(code));
+        let code = wait_for_exec(&engine, &exec_id).await.unwrap_or(125);
+        let report = to_report(TaskEnd::Exited(code));
         daemon.send(&report.encode()).await.ok();
     });
     Ok(exec)
@@ -338,9 +338,9 @@ async fn wait_for_exec(engine: &Engine, exec: &str) -> Result<i32, LocalError> {
     // Discard the output. The stream ends when the command exits.
     while next(&mut output).await?.is_some() {}
     loop {
-        let known = engine.local.call(Method::GET, &format!("/exec/{exec}/json"), None).await?;
-        if known["Running"].as_bool() != Some(true) {
-            let code = known["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
+        let details = engine.local.call(Method::GET, &format!("/exec/{exec}/json"), None).await?;
+        if details["Running"].as_bool() != Some(true) {
+            let code = details["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
             return code.ok_or(LocalError::Missing("an exit code"));
         }
         sleep(RETRY_DELAY).await;
@@ -355,10 +355,10 @@ async fn kill_exec(
     exec: Option<String>,
 ) -> Result<(), LocalError> {
     let Some(exec) = exec else { return Ok(()) };
-    let known = engine.local.call(Method::GET, &format!("/exec/{exec}/json"), None).await?;
-    let pid = known["Pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
+    let details = engine.local.call(Method::GET, &format!("/exec/{exec}/json"), None).await?;
+    let pid = details["Pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
     // The engine also reports the PID of a finished command, which may have been reused.
-    let pid = pid.filter(|_| known["Running"] == true);
+    let pid = pid.filter(|_| details["Running"] == true);
     let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else { return Ok(()) };
     let Ok(process) = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) else {
         return Ok(());

@@ -24,12 +24,12 @@ mod tests {
 
     #[test]
     fn archive_supports_long_link_paths() {
-        let long = format!("/etc/{}/\u{e4}.conf", "x".repeat(200));
-        let links = [("/etc/a.conf", "/run/configs/0-a.conf"), (&long, "/run/configs/1-b")];
+        let long_path = format!("/etc/{}/\u{e4}.conf", "x".repeat(200));
+        let links = [("/etc/a.conf", "/run/configs/0-a.conf"), (&long_path, "/run/configs/1-b")];
         let links = links.map(|(path, target)| (path.to_owned(), target.to_owned()));
         let archive = archive(&links).unwrap();
         let mut archive = tar::Archive::new(archive.as_bytes());
-        let found = archive.entries().unwrap().map(|entry| {
+        let actual = archive.entries().unwrap().map(|entry| {
             let entry = entry.unwrap();
             let text = |path: &std::path::Path| path.to_str().unwrap().to_owned();
             (
@@ -37,6 +37,6 @@ mod tests {
                 text(&entry.link_name().unwrap().unwrap()),
             )
         });
-        assert_eq!(found.collect::<Vec<_>>(), links);
+        assert_eq!(actual.collect::<Vec<_>>(), links);
     }
 }

@@ -14,51 +14,51 @@ use super::Engine;
 /// Returns a receiver for the time since which the engine has been unresponsive. The value is
 /// always `None` if there is no engine. Pinging stops when all receivers are dropped.
 pub fn monitor_engine(engine: Option<Engine>) -> watch::Receiver<Option<Timestamp>> {
-    let (silent, heard) = watch::channel(None);
+    let (sender, receiver) = watch::channel(None);
     if let Some(engine) = engine {
-        tokio::spawn(ping_loop(engine, silent));
+        tokio::spawn(ping_loop(engine, sender));
     }
-    heard
+    receiver
 }
 
-async fn ping_loop(engine: Engine, silent: watch::Sender<Option<Timestamp>>) {
-    let mut answered = None::<Instant>;
+async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>>) {
+    let mut last_response = None::<Instant>;
     loop {
         let error = engine.ping().await.err();
         if error.is_none() {
-            answered = Some(Instant::now());
+            last_response = Some(Instant::now());
         }
-        let passed = answered.map(|at| at.elapsed());
-        let was_silent = silent.borrow().is_some();
+        let elapsed = last_response.map(|time| time.elapsed());
+        let was_silent = silent_since.borrow().is_some();
         match error {
             None if was_silent => {
                 tracing::info!(
                     "the Docker Engine is responding: this node accepts containers again"
                 );
-                silent.send_replace(None);
+                silent_since.send_replace(None);
             }
-            Some(error) if !was_silent && is_silent(passed) => {
+            Some(error) if !was_silent && is_silent(elapsed) => {
                 let error = coffer_os::error_chain::chain(&error);
                 tracing::warn!(
                     error,
                     "the Docker Engine is not responding: this node accepts no containers until it recovers"
                 );
-                let passed = passed.unwrap_or_default().as_nanos();
-                let passed_ns = u64::try_from(passed).unwrap_or(u64::MAX);
-                let since = clock::now().nanos().saturating_sub(passed_ns);
-                silent.send_replace(Some(Timestamp::from_nanos(since)));
+                let elapsed = elapsed.unwrap_or_default().as_nanos();
+                let elapsed_ns = u64::try_from(elapsed).unwrap_or(u64::MAX);
+                let since = clock::now().nanos().saturating_sub(elapsed_ns);
+                silent_since.send_replace(Some(Timestamp::from_nanos(since)));
             }
             None | Some(_) => {}
         }
         tokio::select! {
             () = sleep(ENGINE_POLL_INTERVAL) => {}
-            () = silent.closed() => return,
+            () = silent_since.closed() => return,
         }
     }
 }
 
 /// Returns whether the engine counts as unresponsive, given the time since its last response. An
 /// engine that has never responded gets no grace period.
-fn is_silent(passed: Option<Duration>) -> bool {
-    passed.is_none_or(|passed| passed >= ENGINE_SILENT)
+fn is_silent(elapsed: Option<Duration>) -> bool {
+    elapsed.is_none_or(|elapsed| elapsed >= ENGINE_SILENT)
 }

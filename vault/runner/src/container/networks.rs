@@ -21,21 +21,21 @@ pub struct NetworkPool([u8; 2]);
 impl NetworkPool {
     /// Parses a range such as `10.213.0.0/16`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let first = text.strip_suffix("/16").and_then(|first| first.parse::<Ipv4Addr>().ok());
-        match first.map(|first| first.octets()) {
+        let address = text.strip_suffix("/16").and_then(|address| address.parse::<Ipv4Addr>().ok());
+        match address.map(|address| address.octets()) {
             Some([a, b, 0, 0]) => Ok(Self([a, b])),
             _ => Err("expected a /16 network, such as 10.213.0.0/16"),
         }
     }
 
-    /// Returns the first /24 that does not overlap any subnet in `taken`.
-    fn free(self, taken: &[String]) -> Option<String> {
+    /// Returns the first /24 that does not overlap any subnet in `used_subnets`.
+    fn free(self, used_subnets: &[String]) -> Option<String> {
         let Self([a, b]) = self;
         let is_free = |c: &u8| {
             let prefix = format!("{a}.{b}.{c}.");
-            let first = IpAddr::from([a, b, *c, 0]);
-            let is_in = |one: &String| Network::parse(one).is_ok_and(|one| one.contains(first));
-            !taken.iter().any(|one| one.starts_with(&prefix) || is_in(one))
+            let address = IpAddr::from([a, b, *c, 0]);
+            let covers = |subnet: &String| Network::parse(subnet).is_ok_and(|subnet| subnet.contains(address));
+            !used_subnets.iter().any(|subnet| subnet.starts_with(&prefix) || covers(subnet))
         };
         (0..=u8::MAX).find(is_free).map(|c| format!("{a}.{b}.{c}.0/24"))
     }
@@ -43,16 +43,16 @@ impl NetworkPool {
 
 /// Parses `/proc/net/route` for the subnets that this host reaches without a gateway.
 fn on_link(routes: &str) -> Vec<String> {
-    let subnet = |line: &str| {
+    let parse_route = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
-        let number = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
-        let first = number(1)?;
+        let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok();
+        let address = number(1)?;
         let gateway = number(2)?;
         let bits = number(7)?.count_ones();
         (gateway == 0 && bits > 0)
-            .then(|| format!("{}/{bits}", Ipv4Addr::from(first.to_ne_bytes())))
+            .then(|| format!("{}/{bits}", Ipv4Addr::from(address.to_ne_bytes())))
     };
-    routes.lines().filter_map(subnet).collect()
+    routes.lines().filter_map(parse_route).collect()
 }
 
 /// An error from attaching a container to a network.
@@ -79,18 +79,18 @@ impl Engine {
         node_id: &str,
         pool: NetworkPool,
     ) -> Result<(), BridgeError> {
-        let failed = |source| BridgeError::Engine { name: name.to_owned(), source };
-        let known = self.networks(json!({})).await.map_err(failed)?;
-        let same: Vec<_> = known.iter().filter(|network| network.name == name).collect();
-        if !same.is_empty() {
+        let engine_error = |source| BridgeError::Engine { name: name.to_owned(), source };
+        let existing = self.networks(json!({})).await.map_err(engine_error)?;
+        let matching: Vec<_> = existing.iter().filter(|network| network.name == name).collect();
+        if !matching.is_empty() {
             // Never reuse a network created outside Coffer, because that would give tasks
             // unapproved access to its containers.
-            let is_ours = same.iter().all(|network| network.is_ours());
+            let is_ours = matching.iter().all(|network| network.is_ours());
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
-        let mut taken = on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
-        taken.extend(known.into_iter().flat_map(EngineNetwork::subnets));
-        let subnet = pool.free(&taken).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
+        let mut used_subnets = on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
+        used_subnets.extend(existing.into_iter().flat_map(EngineNetwork::subnets));
+        let subnet = pool.free(&used_subnets).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
         let body = json!({
             "Name": name,
             "Driver": "bridge",
@@ -102,7 +102,7 @@ impl Engine {
             .call(Method::POST, "/networks/create", Some(body))
             .await
             .map(drop)
-            .map_err(failed)
+            .map_err(engine_error)
     }
 
     /// Attaches a container to an additional network before it starts.
@@ -123,11 +123,11 @@ impl Engine {
     pub async fn sweep_bridges(
         &self,
         node_id: &str,
-        is_wanted: impl Fn(&str) -> bool,
+        is_needed: impl Fn(&str) -> bool,
     ) -> Result<(), LocalError> {
-        let known = self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
-        let unwanted: Vec<_> = known.into_iter().filter(|one| !is_wanted(&one.name)).collect();
-        for EngineNetwork { id, .. } in unwanted {
+        let networks = self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
+        let unused: Vec<_> = networks.into_iter().filter(|network| !is_needed(&network.name)).collect();
+        for EngineNetwork { id, .. } in unused {
             match self.local.call(Method::DELETE, &format!("/networks/{id}"), None).await {
                 Ok(_) | Err(LocalError::Refused { .. }) => {}
                 Err(error) => return Err(error),
@@ -138,8 +138,8 @@ impl Engine {
 
     async fn networks(&self, filters: Value) -> Result<Vec<EngineNetwork>, LocalError> {
         let path = format!("/networks?filters={}", quoted(&filters.to_string()));
-        let known: Option<_> = self.local.call_as(Method::GET, &path, None).await?;
-        Ok(known.unwrap_or_default())
+        let networks: Option<_> = self.local.call_as(Method::GET, &path, None).await?;
+        Ok(networks.unwrap_or_default())
     }
 }
 
@@ -184,8 +184,8 @@ mod tests {
     fn bridge_subnet_avoids_host_routes_and_other_bridges() {
         let pool = NetworkPool::parse("10.213.0.0/16").unwrap();
         let hex = |address: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(address));
-        let route = |first, gateway, mask| {
-            format!("eth0 {} {} 1 0 0 0 {} 0 0 0\n", hex(first), hex(gateway), hex(mask))
+        let route = |address, gateway, mask| {
+            format!("eth0 {} {} 1 0 0 0 {} 0 0 0\n", hex(address), hex(gateway), hex(mask))
         };
         let routes = [
             "Iface Destination Gateway\n".to_owned(),
@@ -193,9 +193,9 @@ mod tests {
             route([10, 0, 0, 0], [10, 213, 0, 1], [255, 0, 0, 0]),
             route([10, 213, 0, 0], [0; 4], [255, 255, 254, 0]),
         ];
-        let mut taken = on_link(&routes.concat());
-        taken.push("10.213.2.128/25".to_owned());
-        assert_eq!(pool.free(&taken).as_deref(), Some("10.213.3.0/24"));
+        let mut used_subnets = on_link(&routes.concat());
+        used_subnets.push("10.213.2.128/25".to_owned());
+        assert_eq!(pool.free(&used_subnets).as_deref(), Some("10.213.3.0/24"));
         assert_eq!(pool.free(&["10.0.0.0/8".to_owned()]), None);
         assert_eq!(NetworkPool::parse("10.213.0.0/24").ok(), None);
     }

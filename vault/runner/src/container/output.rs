@@ -27,8 +27,8 @@ pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
     loop {
         let path = format!("/containers/{container}/logs?follow=1&stdout=1&stderr=1&since={since}");
         match engine.local.open(Method::GET, &path, (JSON, String::new())).await {
-            Ok(answer) => {
-                if pipes.take(answer, has_tty).await {
+            Ok(response) => {
+                if pipes.take(response, has_tty).await {
                     return;
                 }
                 since = coffer_os::clock::now().secs();
@@ -50,10 +50,10 @@ impl Pipes {
     }
 
     /// Copies one response. Returns `true` if the output has ended or the reader is gone.
-    async fn take(&mut self, mut answer: Incoming, has_tty: bool) -> bool {
+    async fn take(&mut self, mut response: Incoming, has_tty: bool) -> bool {
         let mut frames = if has_tty { Frames::of_terminal() } else { Frames::default() };
         loop {
-            match next(&mut answer).await {
+            match next(&mut response).await {
                 Ok(Some(data)) if self.write(&mut frames, &data).await.is_err() => return true,
                 Ok(Some(_)) => {}
                 Ok(None) => return true,
@@ -64,8 +64,8 @@ impl Pipes {
 
     async fn write(&mut self, frames: &mut Frames, mut bytes: &[u8]) -> io::Result<()> {
         while let Some((is_stderr, part)) = frames.next(&mut bytes) {
-            let to = if is_stderr { &mut self.err } else { &mut self.out };
-            to.write_all(part).await?;
+            let sink = if is_stderr { &mut self.err } else { &mut self.out };
+            sink.write_all(part).await?;
         }
         Ok(())
     }

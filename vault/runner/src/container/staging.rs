@@ -28,12 +28,12 @@ pub(super) struct StagedMounts {
 impl StagedMounts {
     /// Stages the mounts. `engine` is the PID of the process that serves the engine's socket.
     pub(super) fn new(engine: i32, staging_dir: &Path, mounts: TaskMounts) -> io::Result<Self> {
-        let namespace = |path: String| fs::File::open(path).map(OwnedFd::from);
-        let own_namespace = namespace("/proc/self/ns/mnt".to_owned())?;
-        let engine_namespace = namespace(format!("/proc/{engine}/ns/mnt"))?;
-        let placed = Self { staging_dir: staging_dir.to_owned(), engine_namespace, own_namespace };
-        placed.in_engine_namespace(|| put(staging_dir, mounts))?;
-        Ok(placed)
+        let open_namespace = |path: String| fs::File::open(path).map(OwnedFd::from);
+        let own_namespace = open_namespace("/proc/self/ns/mnt".to_owned())?;
+        let engine_namespace = open_namespace(format!("/proc/{engine}/ns/mnt"))?;
+        let staged = Self { staging_dir: staging_dir.to_owned(), engine_namespace, own_namespace };
+        staged.in_engine_namespace(|| put(staging_dir, mounts))?;
+        Ok(staged)
     }
 
     /// Runs `work` in the engine's mount namespace, then switches back.
@@ -42,9 +42,9 @@ impl StagedMounts {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
         };
         enter(&self.engine_namespace)?;
-        let done = work();
+        let result = work();
         enter(&self.own_namespace)?;
-        done
+        result
     }
 }
 
@@ -66,12 +66,12 @@ fn put(staging_dir: &Path, TaskMounts { secrets, configs }: TaskMounts) -> io::R
     // Make the mount private, or the secrets would propagate to every namespace that receives this
     // host's mounts.
     rustix::mount::mount_change(staging_dir, MountPropagationFlags::PRIVATE)?;
-    for (mount, place) in [Some(secrets), configs].into_iter().zip(Plan::staged_paths(staging_dir))
+    for (mount, mount_point) in [Some(secrets), configs].into_iter().zip(Plan::staged_paths(staging_dir))
     {
         let Some(mount) = mount else { continue };
-        fs::create_dir(&place)?;
+        fs::create_dir(&mount_point)?;
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-        rustix::mount::move_mount(mount, "", CWD, &place, flags)?;
+        rustix::mount::move_mount(mount, "", CWD, &mount_point, flags)?;
     }
     Ok(())
 }

@@ -81,25 +81,25 @@ fn reset_inherited_state() -> Result<(), Failure> {
     sys::new_session_keyring().at(LaunchStep::Session, "keyctl")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let Rlimit { maximum, .. } = rustix::process::getrlimit(Resource::Nofile);
-    let current = Some(maximum.map_or(FILES_OPEN, |most| most.min(FILES_OPEN)));
+    let current = Some(maximum.map_or(FILES_OPEN, |max| max.min(FILES_OPEN)));
     rustix::process::setrlimit(Resource::Nofile, Rlimit { current, maximum })
         .at(LaunchStep::Session, "setrlimit")?;
-    let none = Rlimit { current: Some(0), maximum: Some(0) };
-    rustix::process::setrlimit(Resource::Core, none).at(LaunchStep::Session, "setrlimit")
+    let zero = Rlimit { current: Some(0), maximum: Some(0) };
+    rustix::process::setrlimit(Resource::Core, zero).at(LaunchStep::Session, "setrlimit")
 }
 
 /// Receives the task spec, the secrets mount, and the configs mount if there is one.
 fn receive_spec() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
-    let refused = |what, errno| Failure::new(LaunchStep::Message, what, errno);
+    let to_failure = |subject, errno| Failure::new(LaunchStep::Message, subject, errno);
     let Some(message) = next(upstream(), Wait::Yes)? else { return Ok(None) };
     let is_begin = request(&message)? == Request::Begin;
     let mut descriptors = message.descriptors.into_iter();
     let (true, Some(spec), Some(secrets)) = (is_begin, descriptors.next(), descriptors.next())
     else {
-        return Err(refused("begin", Errno::PROTO));
+        return Err(to_failure("begin", Errno::PROTO));
     };
     let spec =
-        CheckedSpec::read(spec.into()).ok_or_else(|| refused("description", Errno::BADMSG))?;
+        CheckedSpec::read(spec.into()).ok_or_else(|| to_failure("description", Errno::BADMSG))?;
     Ok(Some((spec, secrets, descriptors.next())))
 }
 
@@ -196,15 +196,15 @@ impl<'a> Reaper<'a> {
                 break end;
             }
             let upstream = upstream();
-            let mut polled = vec![PollFd::new(&self.ends, PollFlags::IN)];
+            let mut poll_fds = vec![PollFd::new(&self.ends, PollFlags::IN)];
             if is_connected {
-                polled.push(PollFd::new(&upstream, PollFlags::IN));
+                poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
             }
-            if !matches!(rustix::event::poll(&mut polled, None), Ok(_) | Err(Errno::INTR)) {
+            if !matches!(rustix::event::poll(&mut poll_fds, None), Ok(_) | Err(Errno::INTR)) {
                 return ExitCode::FAILURE;
             }
-            let has_request = polled.get(1).is_some_and(|fd| !fd.revents().is_empty());
-            drop(polled);
+            let has_request = poll_fds.get(1).is_some_and(|fd| !fd.revents().is_empty());
+            drop(poll_fds);
             // Discard one signal record. `wait` provides the same information.
             rustix::io::read(&self.ends, &mut [0; 128]).ok();
             if has_request {
@@ -269,12 +269,12 @@ impl<'a> Reaper<'a> {
 
 impl SideCommand<'_> {
     /// Starts the command. If one is already running, kills it and queues the new one.
-    fn start(&mut self, number: u32, words: Vec<String>) {
+    fn start(&mut self, number: u32, argv: Vec<String>) {
         if self.running.is_some() {
-            self.queued = Some((number, words));
+            self.queued = Some((number, argv));
             return self.kill();
         }
-        let Some((program, arguments)) = words.split_first() else { return };
+        let Some((program, arguments)) = argv.split_first() else { return };
         // Unblock SIGCHLD while spawning, because the child inherits the signal mask.
         sys::block_sigchld(false).ok();
         let mut child = command(self.spec, program);
@@ -296,10 +296,10 @@ impl SideCommand<'_> {
 
     /// Reports the outcome if the reaped process was this command.
     fn reaped(&mut self, pid: Pid, status: WaitStatus) {
-        let Some((number, _)) = self.running.take_if(|(_, own)| *own == pid) else { return };
+        let Some((number, _)) = self.running.take_if(|(_, running_pid)| *running_pid == pid) else { return };
         report(&(self.outcome)(number, exit_status_of(status)), &[]).ok();
-        if let Some((number, words)) = self.queued.take() {
-            self.start(number, words);
+        if let Some((number, argv)) = self.queued.take() {
+            self.start(number, argv);
         }
     }
 }

@@ -66,10 +66,10 @@ fn cover(path: &Path) -> Result<(), Failure> {
 /// Gives the task private terminals and message queues. Those on the host belong to other
 /// processes, possibly of the same user.
 fn refresh_devices() -> Result<(), Failure> {
-    let executes_nothing = MountFlags::NOSUID | MountFlags::NOEXEC;
+    let flags = MountFlags::NOSUID | MountFlags::NOEXEC;
     if is_directory("/dev/pts") {
         let options = c"newinstance,ptmxmode=0666,mode=0620,max=256";
-        rustix::mount::mount("devpts", "/dev/pts", "devpts", executes_nothing, options)
+        rustix::mount::mount("devpts", "/dev/pts", "devpts", flags, options)
             .at(LaunchStep::Devices, "/dev/pts")?;
     }
     if is_directory("/dev/mqueue") {
@@ -139,9 +139,9 @@ fn attach(mount: OwnedFd, path: impl rustix::path::Arg) -> Result<(), Errno> {
     rustix::mount::move_mount(mount, "", CWD, path, flags)
 }
 
-/// Makes a mount read-only if `what` is `BIND`. Otherwise makes its whole file system read-only.
-fn seal(path: impl rustix::path::Arg, what: MountFlags) -> Result<(), Errno> {
-    rustix::mount::mount_remount(path, READ_ONLY.union(what), c"")
+/// Makes a mount read-only if `flags` is `BIND`. Otherwise makes its whole file system read-only.
+fn seal(path: impl rustix::path::Arg, flags: MountFlags) -> Result<(), Errno> {
+    rustix::mount::mount_remount(path, READ_ONLY.union(flags), c"")
 }
 
 fn place_file(path: &Path) -> Result<(), Errno> {
@@ -154,5 +154,5 @@ fn place_file(path: &Path) -> Result<(), Errno> {
 
 /// Returns whether the path is a directory, without following symlinks.
 fn is_directory(path: &str) -> bool {
-    std::fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
+    std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }

@@ -27,8 +27,8 @@ use crate::spec::CheckedSpec;
 pub(super) fn run() -> ExitCode {
     let end = receive_begin().and_then(|(begin, groups)| {
         let (relay, output) = Relay::start().at(LaunchStep::Init, "output")?;
-        let made = groups.iter().try_for_each(Group::create).map_err(Failure::from);
-        let end = made.and_then(|()| Helper::begin(begin, output)?.watch());
+        let created = groups.iter().try_for_each(Group::create).map_err(Failure::from);
+        let end = created.and_then(|()| Helper::begin(begin, output)?.watch());
         let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
         let is_at_own_limit = groups.iter().any(Group::reached_own_memory_limit);
         groups.iter().for_each(Group::remove);
@@ -82,12 +82,12 @@ struct Helper {
 impl Helper {
     fn begin(begin: Message, [stdout, stderr]: [PipeWriter; 2]) -> Result<Self, Failure> {
         sys::unshare_pids_and_ipc().at(LaunchStep::Namespaces, "unshare")?;
-        let (socket, theirs) = channel::pair().at(LaunchStep::Init, "socketpair")?;
+        let (socket, child_socket) = channel::pair().at(LaunchStep::Init, "socketpair")?;
         let init = Command::new(SELF)
             .arg0(NAME)
             .args([LAUNCH, INIT])
             .env_clear()
-            .stdin(Stdio::from(theirs))
+            .stdin(Stdio::from(child_socket))
             .stdout(stdout)
             .stderr(stderr)
             .spawn()
@@ -116,9 +116,9 @@ impl Helper {
     /// Relays messages until the init process, and with it the whole namespace, has exited. Returns
     /// the command's exit status, unless a failure was reported.
     fn watch(mut self) -> Result<Option<TaskEnd>, Failure> {
-        let mut daemon_lives = true;
+        let mut is_daemon_alive = true;
         loop {
-            let ready = self.wait(daemon_lives)?;
+            let ready = self.wait(is_daemon_alive)?;
             if ready.init_readable && self.handle_init_message().is_err() {
                 self.kill();
             }
@@ -126,36 +126,36 @@ impl Helper {
                 return self.conclude();
             }
             if ready.daemon_readable && !self.handle_daemon_message().unwrap_or(false) {
-                daemon_lives = false;
+                is_daemon_alive = false;
                 self.kill();
             }
-            if self.deadline.is_some_and(|at| at <= Instant::now()) {
+            if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 self.deadline = None;
                 self.kill();
             }
         }
     }
 
-    fn wait(&self, daemon_lives: bool) -> Result<Ready, Failure> {
-        let left = self.deadline.map(|at| at.saturating_duration_since(Instant::now()));
+    fn wait(&self, is_daemon_alive: bool) -> Result<Ready, Failure> {
+        let remaining = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         // Round up, because waking early would only cause another wait.
-        let left = left.map(|left| left.saturating_add(Duration::from_millis(1)));
-        let left = left.and_then(|left| Timespec::try_from(left).ok());
+        let remaining = remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
+        let remaining = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
         let upstream = upstream();
-        let nothing = PollFlags::empty();
-        let mut polled = vec![PollFd::new(&self.init_process, PollFlags::IN)];
+        let no_events = PollFlags::empty();
+        let mut poll_fds = vec![PollFd::new(&self.init_process, PollFlags::IN)];
         // If the socket is closed, fill its slot with the pidfd and request no events.
         let init_socket = self.init_socket.as_ref().unwrap_or(&self.init_process);
-        let wanted = if self.init_socket.is_some() { PollFlags::IN } else { nothing };
-        polled.push(PollFd::new(init_socket, wanted));
-        if daemon_lives {
-            polled.push(PollFd::new(&upstream, PollFlags::IN));
+        let events = if self.init_socket.is_some() { PollFlags::IN } else { no_events };
+        poll_fds.push(PollFd::new(init_socket, events));
+        if is_daemon_alive {
+            poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
         }
-        match rustix::event::poll(&mut polled, left.as_ref()) {
+        match rustix::event::poll(&mut poll_fds, remaining.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(Failure::new(LaunchStep::Message, "poll", errno)),
         }
-        let is_ready = |at: usize| polled.get(at).is_some_and(|fd| !fd.revents().is_empty());
+        let is_ready = |index: usize| poll_fds.get(index).is_some_and(|fd| !fd.revents().is_empty());
         Ok(Ready {
             init_ended: is_ready(0),
             init_readable: self.init_socket.is_some() && is_ready(1),
@@ -170,8 +170,8 @@ impl Helper {
             self.init_socket = None;
             return Ok(());
         };
-        let unreadable = |_| Failure::new(LaunchStep::Message, "report", Errno::BADMSG);
-        match Report::decode(&message.bytes).map_err(unreadable)? {
+        let decode_error = |_| Failure::new(LaunchStep::Message, "report", Errno::BADMSG);
+        match Report::decode(&message.bytes).map_err(decode_error)? {
             Report::MapIds { first, count } => self.map_ids(first, count),
             Report::Ready { .. } => report(&Report::Ready { init_pid: self.init.id() }, &[]),
             Report::Started => {
@@ -205,8 +205,8 @@ impl Helper {
             Request::Signal { signal } => self.signal(signal),
             Request::Stop { signal, grace_ms } => {
                 self.signal(signal);
-                let asked = Instant::now().checked_add(Duration::from_millis(grace_ms));
-                self.deadline = self.deadline.into_iter().chain(asked).min();
+                let kill_at = Instant::now().checked_add(Duration::from_millis(grace_ms));
+                self.deadline = self.deadline.into_iter().chain(kill_at).min();
             }
             Request::Unknown => {}
             Request::Begin | Request::Mapped => {
@@ -266,8 +266,8 @@ impl Helper {
         if self.has_failed {
             return Ok(None);
         }
-        let killed = std::os::unix::process::ExitStatusExt::signal(&status);
-        match self.end.or_else(|| killed.map(TaskEnd::Signalled)) {
+        let signal = std::os::unix::process::ExitStatusExt::signal(&status);
+        match self.end.or_else(|| signal.map(TaskEnd::Signalled)) {
             Some(end) => Ok(Some(end)),
             None => Err(Failure::new(LaunchStep::Init, "exited without a report", Errno::CHILD)),
         }

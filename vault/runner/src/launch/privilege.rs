@@ -71,11 +71,11 @@ fn bound_capabilities(kept: CapabilitySet) -> Result<(), Failure> {
 
 /// Locks the securebits. If no capabilities are kept, UID 0 also stops gaining them on exec.
 fn lock_secure_bits(kept: CapabilitySet) -> Result<(), Failure> {
-    let always = CapabilitiesSecureBits::NO_CAP_AMBIENT_RAISE
+    let base_bits = CapabilitiesSecureBits::NO_CAP_AMBIENT_RAISE
         | CapabilitiesSecureBits::NO_CAP_AMBIENT_RAISE_LOCKED;
-    let powerless = CapabilitiesSecureBits::NO_ROOT
+    let no_root_bits = CapabilitiesSecureBits::NO_ROOT
         | CapabilitiesSecureBits::NO_ROOT_LOCKED
         | CapabilitiesSecureBits::KEEP_CAPS_LOCKED;
-    let bits = if kept.is_empty() { always | powerless } else { always };
+    let bits = if kept.is_empty() { base_bits | no_root_bits } else { base_bits };
     rustix::thread::set_capabilities_secure_bits(bits).at(LaunchStep::Capabilities, "securebits")
 }

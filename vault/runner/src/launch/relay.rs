@@ -22,9 +22,9 @@ impl Relay {
     /// Starts the threads, and returns the pipes for the task's standard output and error. Must be
     /// called before unsharing the PID namespace, after which no threads can be started.
     pub(super) fn start() -> io::Result<(Self, [PipeWriter; 2])> {
-        let (running, ended) = mpsc::channel();
-        let pipes = [start_one(io::stdout(), running.clone())?, start_one(io::stderr(), running)?];
-        Ok((Self(ended), pipes))
+        let (sender, receiver) = mpsc::channel();
+        let pipes = [start_one(io::stdout(), sender.clone())?, start_one(io::stderr(), sender)?];
+        Ok((Self(receiver), pipes))
     }
 
     /// Waits until all output has been copied, with a timeout in case the daemon is not reading.
@@ -33,15 +33,15 @@ impl Relay {
     }
 }
 
-fn start_one(to: impl AsFd, running: Sender<()>) -> io::Result<PipeWriter> {
+fn start_one(to: impl AsFd, running_guard: Sender<()>) -> io::Result<PipeWriter> {
     let to = File::from(to.as_fd().try_clone_to_owned()?);
-    let (from, theirs) = io::pipe()?;
+    let (reader, writer) = io::pipe()?;
     thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         // If the daemon closes its pipe, this one closes too, and the task gets SIGPIPE.
-        copy(from, to).ok();
-        drop(running);
+        copy(reader, to).ok();
+        drop(running_guard);
     })?;
-    Ok(theirs)
+    Ok(writer)
 }
 
 /// Copies through a buffer. `io::copy` uses `splice`, which would hold the daemon's pipe lock while

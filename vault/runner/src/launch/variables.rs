@@ -39,8 +39,8 @@ pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result
             command.env(name, value(name, &bytes)?);
             Ok(())
         });
-        added.map_err(|unfit| {
-            let text = format!("secret {secret} cannot be an environment variable: {unfit}");
+        added.map_err(|error| {
+            let text = format!("secret {secret} cannot be an environment variable: {error}");
             Failure::new(LaunchStep::Variable, &text, Errno::INVAL)
         })?;
     }
@@ -49,11 +49,11 @@ pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result
 
 /// Reads a secret file, up to the maximum size of a variable.
 fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, VariableError> {
-    let most = u64::try_from(VARIABLE_BYTES_MAX).unwrap_or(u64::MAX);
+    let max_bytes = u64::try_from(VARIABLE_BYTES_MAX).unwrap_or(u64::MAX);
     let mut bytes = Zeroizing::new(Vec::with_capacity(VARIABLE_BYTES_MAX));
     let opened = File::open(Path::new(SECRETS).join(file));
-    let read = opened.and_then(|opened| opened.take(most).read_to_end(&mut bytes));
-    read.map_err(|error| VariableError::Unreadable(error.into_errno()))?;
+    let result = opened.and_then(|file| file.take(max_bytes).read_to_end(&mut bytes));
+    result.map_err(|error| VariableError::Unreadable(error.into_errno()))?;
     Ok(bytes)
 }
 
@@ -91,8 +91,8 @@ mod tests {
             (longest.as_bytes(), Ok(longest.as_str())),
             (too_long.as_bytes(), Err(VariableError::TooLong)),
         ] {
-            let start = &bytes[..bytes.len().min(20)];
-            assert!(value("DB", bytes) == expected, "{start:?}");
+            let prefix = &bytes[..bytes.len().min(20)];
+            assert!(value("DB", bytes) == expected, "{prefix:?}");
         }
     }
 }

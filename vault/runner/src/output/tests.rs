@@ -17,8 +17,8 @@ fn lines_are_reassembled_across_reads() {
     let text = b"first\n\nthird\nrest";
     for size in 1..=text.len() {
         let mut ring = ring(10, 100);
-        for (at, part) in (0..).zip(text.chunks(size)) {
-            ring.push(Stream::Stdout, at, part);
+        for (at_nanos, part) in (0..).zip(text.chunks(size)) {
+            ring.push(Stream::Stdout, at_nanos, part);
         }
         assert_eq!(texts(ring.tail(9)), ["first", "", "third"], "{size}");
         ring.finish(Stream::Stdout);
@@ -33,8 +33,8 @@ fn streams_do_not_mix() {
     ring.push(Stream::Stdout, 1, b"out");
     ring.push(Stream::Stderr, 2, b"err\n");
     ring.push(Stream::Stdout, 3, b"put\n");
-    let seen: Vec<_> = ring.tail(9).map(|l| (l.position, l.stream, l.at_nanos)).collect();
-    assert_eq!(seen, [(0, Stream::Stderr, 2), (1, Stream::Stdout, 1)]);
+    let lines: Vec<_> = ring.tail(9).map(|line| (line.position, line.stream, line.at_nanos)).collect();
+    assert_eq!(lines, [(0, Stream::Stderr, 2), (1, Stream::Stdout, 1)]);
     assert_eq!(texts(ring.tail(9)), ["err", "output"]);
 }
 
@@ -42,9 +42,9 @@ fn streams_do_not_mix() {
 fn long_line_is_split() {
     let mut ring = ring(10, 4);
     ring.push(Stream::Stdout, 1, b"abcdefgh\nijkl\nm\n");
-    let seen: Vec<_> = ring.tail(9).map(|l| (l.bytes.to_vec(), l.is_partial)).collect();
+    let lines: Vec<_> = ring.tail(9).map(|line| (line.bytes.to_vec(), line.is_partial)).collect();
     let expected = [("abcd", true), ("efgh", false), ("ijkl", false), ("m", false)];
-    assert_eq!(seen, expected.map(|(text, partial)| (text.as_bytes().to_vec(), partial)));
+    assert_eq!(lines, expected.map(|(text, is_partial)| (text.as_bytes().to_vec(), is_partial)));
 }
 
 #[test]
@@ -77,17 +77,17 @@ fn reader_resumes_from_its_position() {
 fn output_floods_stay_within_the_limit() {
     let bytes_max = 4096;
     let floods = [(vec![b'\n'; 9999], 0), (vec![b'x'; 99_999], 99_999), (b"text\n".to_vec(), 4)];
-    for (flood, letters) in floods {
+    for (flood, text_bytes) in floods {
         let mut ring = OutputRing::new(RingLimits { bytes_max, line_bytes_max: 100 });
         for _ in 0..100 {
             ring.push(Stream::Stderr, 1, &flood);
         }
-        let kept: usize = ring.tail(usize::MAX).map(|line| cost(&line.bytes)).sum();
-        let unfinished = ring.stderr.bytes.len();
-        assert!(kept <= bytes_max && unfinished <= 100);
-        let lines: usize = ring.tail(usize::MAX).map(|line| line.bytes.len()).sum();
-        let seen = lines + unfinished + ring.dropped_bytes;
-        assert_eq!(seen, 100 * letters);
+        let kept_bytes: usize = ring.tail(usize::MAX).map(|line| cost(&line.bytes)).sum();
+        let pending_bytes = ring.stderr.bytes.len();
+        assert!(kept_bytes <= bytes_max && pending_bytes <= 100);
+        let line_bytes: usize = ring.tail(usize::MAX).map(|line| line.bytes.len()).sum();
+        let total = line_bytes + pending_bytes + ring.dropped_bytes;
+        assert_eq!(total, 100 * text_bytes);
     }
 }
 

@@ -29,7 +29,7 @@ fn spec_round_trips() {
     ];
     for user in users {
         let checked = CheckedSpec::parse(LaunchSpec { user, ..plain() });
-        let decoded = checked.clone().and_then(|c| CheckedSpec::decode(&c.encode()));
+        let decoded = checked.clone().and_then(|spec| CheckedSpec::decode(&spec.encode()));
         assert_eq!(decoded, checked, "{user:?}");
     }
 }
@@ -102,12 +102,12 @@ fn spec_without_user_is_rejected() {
 #[test]
 fn corrupted_spec_never_panics() {
     let bytes = CheckedSpec::parse(plain()).map(|spec| spec.encode()).unwrap();
-    for at in 0..bytes.len() {
-        for flip in [1, 0x80, 0xff] {
-            let mut changed = bytes.clone();
-            changed[at] ^= flip;
-            if let Ok(spec) = CheckedSpec::decode(&changed) {
-                assert_eq!(CheckedSpec::decode(&spec.encode()), Ok(spec), "{at} {flip}");
+    for index in 0..bytes.len() {
+        for mask in [1, 0x80, 0xff] {
+            let mut corrupted = bytes.clone();
+            corrupted[index] ^= mask;
+            if let Ok(spec) = CheckedSpec::decode(&corrupted) {
+                assert_eq!(CheckedSpec::decode(&spec.encode()), Ok(spec), "{index} {mask}");
             }
         }
     }

@@ -37,23 +37,23 @@ impl SupervisorClient {
     /// socket.
     pub fn take_over() -> io::Result<(Self, Vec<SavedDescriptors>)> {
         let socket = io::stdin().as_fd().try_clone_to_owned()?;
-        let mut kept = Vec::new();
+        let mut saved = Vec::new();
         loop {
-            let heard = match receive_message(socket.as_fd(), Wait::Yes) {
+            let received = match receive_message(socket.as_fd(), Wait::Yes) {
                 // Skip entries from another daemon version that cannot be decoded.
                 Err(Errno::BADMSG | Errno::MSGSIZE) => continue,
-                heard => heard?,
+                result => result?,
             };
-            let Some(ReceivedMessage { word, files }) = heard else {
+            let Some(ReceivedMessage { word: message, files }) = received else {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             };
-            match word {
+            match message {
                 SupervisorMessage::All => {
                     let connection = Connection { socket, is_closed: AtomicBool::new(false) };
-                    return Ok((Self(Some(Arc::new(connection))), kept));
+                    return Ok((Self(Some(Arc::new(connection))), saved));
                 }
                 SupervisorMessage::Keep { key, note } => {
-                    kept.push(SavedDescriptors { key, note, files });
+                    saved.push(SavedDescriptors { key, note, files });
                 }
                 SupervisorMessage::Forget { .. } | SupervisorMessage::Serving => {}
             }
@@ -66,8 +66,8 @@ impl SupervisorClient {
 
     /// Saves descriptors with the supervisor, replacing any with the same key.
     pub fn keep(&self, key: &str, note: &[u8], files: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let word = SupervisorMessage::Keep { key: key.to_owned(), note: note.to_vec() };
-        Ok(self.send(&word, files)?)
+        let message = SupervisorMessage::Keep { key: key.to_owned(), note: note.to_vec() };
+        Ok(self.send(&message, files)?)
     }
 
     pub fn forget(&self, key: &str) {
@@ -79,30 +79,30 @@ impl SupervisorClient {
         self.notify(&SupervisorMessage::Serving);
     }
 
-    fn notify(&self, word: &SupervisorMessage) {
-        if let Err(error) = self.send(word, &[]) {
+    fn notify(&self, message: &SupervisorMessage) {
+        if let Err(error) = self.send(message, &[]) {
             tracing::warn!(%error, "the supervisor is not responding: tasks will stop with this daemon");
         }
     }
 
     /// Sends a message, retrying briefly if the socket is full. A stalled supervisor must not block
     /// this process.
-    fn send(&self, word: &SupervisorMessage, files: &[BorrowedFd<'_>]) -> Result<(), Errno> {
+    fn send(&self, message: &SupervisorMessage, files: &[BorrowedFd<'_>]) -> Result<(), Errno> {
         let Some(connection) = self.0.as_ref().filter(|_| self.is_connected()) else {
             return Ok(());
         };
-        let until = Instant::now() + SEND_TIMEOUT;
+        let deadline = Instant::now() + SEND_TIMEOUT;
         loop {
-            match send_message(connection.socket.as_fd(), word, files, Wait::No) {
+            match send_message(connection.socket.as_fd(), message, files, Wait::No) {
                 Err(Errno::PIPE | Errno::CONNRESET) => {
                     connection.is_closed.store(true, Ordering::Relaxed);
                     tracing::warn!("the supervisor has died: tasks will stop with this daemon");
                     return Ok(());
                 }
-                Err(Errno::AGAIN | Errno::TOOMANYREFS) if Instant::now() < until => {
+                Err(Errno::AGAIN | Errno::TOOMANYREFS) if Instant::now() < deadline => {
                     std::thread::sleep(Duration::from_millis(1));
                 }
-                said => return said,
+                result => return result,
             }
         }
     }

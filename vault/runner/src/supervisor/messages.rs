@@ -38,24 +38,24 @@ impl SupervisorMessage {
     /// Decodes a message. Fails for a message type that only a later version knows.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::SupervisorMessage = message::decode(bytes)?;
-        let word = match message.message.ok_or(DecodeError)? {
+        let decoded = match message.message.ok_or(DecodeError)? {
             WireMessage::Keep(wire::Keep { key, note }) => Self::Keep { key, note },
             WireMessage::Forget(key) => Self::Forget { key },
             WireMessage::Serving(_) => Self::Serving,
             WireMessage::All(_) => Self::All,
         };
-        Ok(word)
+        Ok(decoded)
     }
 }
 
 /// Sends a message with its descriptors.
 pub(crate) fn send_message(
     socket: BorrowedFd<'_>,
-    word: &SupervisorMessage,
+    message: &SupervisorMessage,
     files: &[BorrowedFd<'_>],
     wait: Wait,
 ) -> Result<(), Errno> {
-    channel::send(socket, &word.encode(), files, wait)
+    channel::send(socket, &message.encode(), files, wait)
 }
 
 /// A received message and its descriptors.
@@ -69,9 +69,9 @@ pub(crate) fn receive_message(
     socket: BorrowedFd<'_>,
     wait: Wait,
 ) -> Result<Option<ReceivedMessage>, Errno> {
-    let Some(message) = channel::receive(socket, wait)? else { return Ok(None) };
-    let word = SupervisorMessage::decode(&message.bytes).map_err(|_| Errno::BADMSG)?;
-    Ok(Some(ReceivedMessage { word, files: message.descriptors }))
+    let Some(datagram) = channel::receive(socket, wait)? else { return Ok(None) };
+    let message = SupervisorMessage::decode(&datagram.bytes).map_err(|_| Errno::BADMSG)?;
+    Ok(Some(ReceivedMessage { word: message, files: datagram.descriptors }))
 }
 
 #[cfg(test)]
@@ -81,14 +81,14 @@ mod tests {
     #[test]
     fn messages_round_trip_and_truncated_ones_are_rejected() {
         let key = || "task-1".to_owned();
-        for word in [
+        for message in [
             SupervisorMessage::Keep { key: key(), note: vec![1, 2] },
             SupervisorMessage::Forget { key: key() },
             SupervisorMessage::Serving,
             SupervisorMessage::All,
         ] {
-            let bytes = word.encode();
-            assert_eq!(SupervisorMessage::decode(&bytes), Ok(word));
+            let bytes = message.encode();
+            assert_eq!(SupervisorMessage::decode(&bytes), Ok(message));
             assert!(
                 (0..bytes.len()).all(|length| SupervisorMessage::decode(&bytes[..length]).is_err())
             );

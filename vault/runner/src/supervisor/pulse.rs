@@ -22,17 +22,17 @@ impl Pulse {
     /// Starts probing through the file system's root descriptor.
     pub(super) fn start(root: &OwnedFd) -> Option<Self> {
         let root = root.try_clone().ok()?;
-        let last = Arc::new(Mutex::new(Instant::now()));
-        let heard = Arc::downgrade(&last);
-        let ask = move || {
-            while heard.upgrade().is_some() {
-                let last = Some(&heard).filter(|_| is_answered(&root)).and_then(Weak::upgrade);
-                last.as_deref().map(set);
+        let last_response = Arc::new(Mutex::new(Instant::now()));
+        let weak = Arc::downgrade(&last_response);
+        let probe_loop = move || {
+            while weak.upgrade().is_some() {
+                let last_response = Some(&weak).filter(|_| is_answered(&root)).and_then(Weak::upgrade);
+                last_response.as_deref().map(set);
                 std::thread::sleep(PROBE_INTERVAL);
             }
         };
-        std::thread::Builder::new().name("pulse".to_owned()).spawn(ask).ok()?;
-        Some(Self(last))
+        std::thread::Builder::new().name("pulse".to_owned()).spawn(probe_loop).ok()?;
+        Some(Self(last_response))
     }
 
     /// Resets the timer, because a daemon is serving again.
@@ -53,11 +53,11 @@ impl Pulse {
 /// Blocks until the file system responds. A closed connection counts as a response, because the
 /// daemon handles that case itself.
 fn is_answered(root: &OwnedFd) -> bool {
-    let ends = [Errno::NOENT, Errno::NOTCONN, Errno::CONNABORTED, Errno::NODEV];
-    let answer = rustix::fs::statat(root, "pulse", AtFlags::empty());
-    answer.map_or_else(|error| ends.contains(&error), |_| true)
+    let expected_errors = [Errno::NOENT, Errno::NOTCONN, Errno::CONNABORTED, Errno::NODEV];
+    let result = rustix::fs::statat(root, "pulse", AtFlags::empty());
+    result.map_or_else(|error| expected_errors.contains(&error), |_| true)
 }
 
-fn set(last: &Mutex<Instant>) {
-    *last.lock() = Instant::now();
+fn set(last_response: &Mutex<Instant>) {
+    *last_response.lock() = Instant::now();
 }

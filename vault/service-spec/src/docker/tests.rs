@@ -16,7 +16,7 @@ fn texts(text: &str) -> Vec<String> {
 /// Returns container options with every field set.
 fn options() -> ContainerOptions {
     let pairs = || [("a".to_owned(), "b".to_owned())].into();
-    let at = |target: &str, source| Mount { target: target.to_owned(), is_read_only: true, source };
+    let mount_at = |target: &str, source| Mount { target: target.to_owned(), is_read_only: true, source };
     let volume = Volume {
         name: "data".to_owned(),
         skips_copy: true,
@@ -27,9 +27,9 @@ fn options() -> ContainerOptions {
     ContainerOptions {
         labels: Labels::parse(pairs()).unwrap(),
         mounts: vec![
-            at("/a", Source::Bind { path: "/srv".to_owned(), propagation: "rslave".to_owned() }),
-            at("/b", Source::Volume(volume)),
-            at("/c", Source::Tmpfs { bytes: 4096, mode: 0o700 }),
+            mount_at("/a", Source::Bind { path: "/srv".to_owned(), propagation: "rslave".to_owned() }),
+            mount_at("/b", Source::Volume(volume)),
+            mount_at("/c", Source::Tmpfs { bytes: 4096, mode: 0o700 }),
         ],
         network: Network::Runner,
         networks: vec![Attachment::parse("shop_default".to_owned(), texts("db")).unwrap()],
@@ -130,44 +130,44 @@ fn whole() -> ServiceSpec {
     }
 }
 
-fn reread(shown: &Value, before: Option<&ServiceSpec>) -> Result<ServiceSpec, String> {
-    let read = read(JsonObject::of(shown).unwrap(), before);
-    read.map(|read| read.spec).map_err(|refused| refused.to_string())
+fn reread(json: &Value, before: Option<&ServiceSpec>) -> Result<ServiceSpec, String> {
+    let parsed = read(JsonObject::of(json).unwrap(), before);
+    parsed.map(|parsed| parsed.spec).map_err(|error| error.to_string())
 }
 
 /// Strips Coffer's extensions, as a client that only knows Docker's fields would.
-fn without_extensions(mut shown: Value) -> Value {
-    let container = shown["TaskTemplate"]["ContainerSpec"].as_object_mut().unwrap();
+fn without_extensions(mut json: Value) -> Value {
+    let container = json["TaskTemplate"]["ContainerSpec"].as_object_mut().unwrap();
     for name in ["SecretSignal", "RegistrySecret", "Isolation", "Certificates"] {
         container.remove(name).unwrap_or_else(|| panic!("{name} is missing from the JSON"));
     }
     let secret = container["Secrets"][0].as_object_mut().unwrap();
     assert_eq!(secret.remove("SecretVersion"), Some("3".into()));
     assert_eq!(secret.remove("SecretEnv"), Some("DB".into()));
-    shown
+    json
 }
 
 #[test]
 fn spec_round_trips_through_docker_json() {
-    let whole = whole();
-    let shown = spec(&whole);
-    assert_eq!(reread(&shown, Some(&whole)), Ok(whole.clone()), "{shown}");
-    assert_eq!(reread(&shown, None).unwrap().task.certificates, whole.task.certificates);
-    let mut emptied = shown.clone();
+    let full = whole();
+    let json = spec(&full);
+    assert_eq!(reread(&json, Some(&full)), Ok(full.clone()), "{json}");
+    assert_eq!(reread(&json, None).unwrap().task.certificates, full.task.certificates);
+    let mut emptied = json.clone();
     emptied["TaskTemplate"]["ContainerSpec"]["Certificates"] = json!([]);
-    assert_eq!(reread(&emptied, Some(&whole)).unwrap().task.certificates, []);
-    let plain = without_extensions(shown);
+    assert_eq!(reread(&emptied, Some(&full)).unwrap().task.certificates, []);
+    let plain = without_extensions(json);
     assert_eq!(
-        reread(&plain, Some(&whole)),
-        Ok(whole.clone()),
+        reread(&plain, Some(&full)),
+        Ok(full.clone()),
         "omitted extensions keep their values: {plain}"
     );
-    let scaled = reread(&plain, None).unwrap();
-    assert_eq!((scaled.task.delivery, scaled.task.registry()), (Delivery::Shared, None));
-    let message = crate::message::spec_to(&whole);
+    let parsed = reread(&plain, None).unwrap();
+    assert_eq!((parsed.task.delivery, parsed.task.registry()), (Delivery::Shared, None));
+    let message = crate::message::spec_to(&full);
     assert_eq!(
         crate::message::spec_from(message).unwrap(),
-        whole,
+        full,
         "the spec also round-trips through protobuf"
     );
 }
@@ -176,9 +176,9 @@ fn spec_round_trips_through_docker_json() {
 fn inspect_output_uses_swarm_fields() {
     let mut task = TaskSpec { command: texts("true"), ..TaskSpec::default() };
     task.set_start(Start { user: "1000:50".to_owned(), ..Start::default() }).unwrap();
-    let shown = spec(&ServiceSpec::of(ServiceName::parse("web").unwrap(), task));
+    let json = spec(&ServiceSpec::of(ServiceName::parse("web").unwrap(), task));
     assert_eq!(
-        shown["TaskTemplate"]["ContainerSpec"],
+        json["TaskTemplate"]["ContainerSpec"],
         json!({
             "Args": ["true"],
             "User": "1000:50",
@@ -220,28 +220,28 @@ fn cmd_shell_health_check_runs_in_a_shell() {
     let health = json!({ "Test": ["CMD-SHELL", "true && true"] });
     let container = json!({ "Image": "x", "Healthcheck": health });
     let value = json!({ "Name": "x", "TaskTemplate": { "ContainerSpec": container } });
-    let read = reread(&value, None).unwrap();
-    assert_eq!(read.task.health.as_ref().unwrap().test, ["/bin/sh", "-c", "true && true"]);
-    let again = spec(&read);
-    assert_eq!(again["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["Test"][0], "CMD-SHELL");
+    let parsed = reread(&value, None).unwrap();
+    assert_eq!(parsed.task.health.as_ref().unwrap().test, ["/bin/sh", "-c", "true && true"]);
+    let json = spec(&parsed);
+    assert_eq!(json["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["Test"][0], "CMD-SHELL");
 }
 
 #[test]
 fn job_uses_swarm_defaults_and_round_trips() {
-    let never = Err("a job with MaxConcurrent 0 would never run");
+    let never_runs = Err("a job with MaxConcurrent 0 would never run");
     for (mode, expected) in [
         (json!({ "ReplicatedJob": {} }), Ok((Mode::ReplicatedJob, 1, 1))),
         (json!({ "ReplicatedJob": { "MaxConcurrent": 3 } }), Ok((Mode::ReplicatedJob, 3, 3))),
         (json!({ "ReplicatedJob": { "TotalCompletions": 3 } }), Ok((Mode::ReplicatedJob, 3, 1))),
-        (json!({ "ReplicatedJob": { "MaxConcurrent": 0, "TotalCompletions": 3 } }), never),
+        (json!({ "ReplicatedJob": { "MaxConcurrent": 0, "TotalCompletions": 3 } }), never_runs),
         (json!({ "GlobalJob": {} }), Ok((Mode::GlobalJob, 0, 0))),
         (json!({ "GlobalJob": {}, "Replicated": {} }), Err("must specify only one service mode")),
     ] {
         let task = json!({ "ContainerSpec": { "Image": "box" } });
-        let read = reread(&json!({ "Name": "job", "TaskTemplate": task, "Mode": mode }), None);
-        let found = read.as_ref().map(|job| (job.mode, job.replicas, job.max_concurrent));
-        assert_eq!(found.map_err(String::as_str), expected, "{mode}");
-        if let Ok(job) = read {
+        let parsed = reread(&json!({ "Name": "job", "TaskTemplate": task, "Mode": mode }), None);
+        let actual = parsed.as_ref().map(|job| (job.mode, job.replicas, job.max_concurrent));
+        assert_eq!(actual.map_err(String::as_str), expected, "{mode}");
+        if let Ok(job) = parsed {
             assert_eq!(reread(&spec(&job), None), Ok(job), "{mode}");
         }
     }
@@ -251,23 +251,23 @@ fn job_uses_swarm_defaults_and_round_trips() {
 fn command_ignores_tty_and_log_driver_with_warning() {
     let task =
         json!({ "ContainerSpec": { "Args": ["x"], "TTY": true }, "LogDriver": { "Name": "none" } });
-    let read =
+    let parsed =
         read(JsonObject::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
-    assert_eq!(read.spec.task.start(), Start::default());
+    assert_eq!(parsed.spec.task.start(), Start::default());
     assert!(
-        read.warnings[0].starts_with("log driver, terminal and stdin options do not apply"),
+        parsed.warnings[0].starts_with("log driver, terminal and stdin options do not apply"),
         "{:?}",
-        read.warnings
+        parsed.warnings
     );
 }
 
 // Covers case 5 in docs/attacks.md.
 #[test]
 fn changing_a_files_mode_keeps_its_field() {
-    let known = Grant { field: FieldName::parse("f").ok(), ..whole().task.grants[0].clone() };
-    let mut sent = grant(&known);
-    assert_eq!(sent.as_object_mut().unwrap().remove("SecretField"), Some("f".into()));
-    sent["File"]["Mode"] = 0o440.into();
-    let read = read_grant(JsonObject::of(&sent).unwrap(), Class::Secret, &[&known]).unwrap();
-    assert_eq!((read.mode, read.field), (0o440, known.field));
+    let existing = Grant { field: FieldName::parse("f").ok(), ..whole().task.grants[0].clone() };
+    let mut json = grant(&existing);
+    assert_eq!(json.as_object_mut().unwrap().remove("SecretField"), Some("f".into()));
+    json["File"]["Mode"] = 0o440.into();
+    let parsed = read_grant(JsonObject::of(&json).unwrap(), Class::Secret, &[&existing]).unwrap();
+    assert_eq!((parsed.mode, parsed.field), (0o440, existing.field));
 }

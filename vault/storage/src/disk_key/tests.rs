@@ -29,12 +29,12 @@ fn corrupted_or_truncated_file_is_rejected() {
     let file = key.to_file(&mut nonces());
     coffer_testkit::assert_golden("disk-key", &file);
     assert_eq!(DiskKey::parse(&file).ok().unwrap().expose(), &[7; 32]);
-    for at in 0..file.len() {
+    for offset in 0..file.len() {
         let mut altered = file.to_vec();
-        altered[at] ^= 1;
+        altered[offset] ^= 1;
         let refused = DiskKey::parse(&altered).err().unwrap();
-        assert!(refused.to_string().starts_with("disk.key: "), "byte {at}: {refused}");
-        assert!(DiskKey::parse(&file[..at]).is_err(), "truncated at {at}");
+        assert!(refused.to_string().starts_with("disk.key: "), "byte {offset}: {refused}");
+        assert!(DiskKey::parse(&file[..offset]).is_err(), "truncated at {offset}");
     }
 }
 
@@ -44,15 +44,15 @@ fn locked_file_opens_only_with_its_unlock_key() {
     let file = locked(1).to_file(&mut nonces());
     coffer_testkit::assert_golden("disk-key-locked", &file);
     assert!(!file.windows(8).any(|part| part == [7; 8]), "the key must not appear in plaintext");
-    let read = DiskKey::parse_locked(&file, &unlock_key(1)).ok().unwrap();
-    assert_eq!(read.expose(), &[7; 32]);
-    assert!(read.is_locked_under(&unlock_key(1)) && !read.is_locked_under(&unlock_key(2)));
+    let parsed = DiskKey::parse_locked(&file, &unlock_key(1)).ok().unwrap();
+    assert_eq!(parsed.expose(), &[7; 32]);
+    assert!(parsed.is_locked_under(&unlock_key(1)) && !parsed.is_locked_under(&unlock_key(2)));
     assert_eq!(DiskKey::lock_version(&file).unwrap(), Some(5));
     assert!(matches!(DiskKey::parse(&file), Err(DiskKeyError::Locked)));
-    let wrong = DiskKey::parse_locked(&file, &unlock_key(2)).err().unwrap();
-    assert_eq!(wrong.to_string(), "swarm could not be unlocked: invalid key provided");
-    let clear = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
-    let refused = DiskKey::parse_locked(&clear, &unlock_key(1));
+    let error = DiskKey::parse_locked(&file, &unlock_key(2)).err().unwrap();
+    assert_eq!(error.to_string(), "swarm could not be unlocked: invalid key provided");
+    let plaintext = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
+    let refused = DiskKey::parse_locked(&plaintext, &unlock_key(1));
     assert!(matches!(refused, Err(DiskKeyError::NotLocked)));
 }
 
@@ -68,18 +68,18 @@ fn with_digest(mut file: Vec<u8>) -> Vec<u8> {
 #[test]
 fn tampered_slot_is_rejected_despite_valid_digest() {
     let file = locked(1).to_file(&mut nonces());
-    for at in HEAD_BYTES..HEAD_BYTES + SLOT_BYTES {
+    for offset in HEAD_BYTES..HEAD_BYTES + SLOT_BYTES {
         let mut altered = file.to_vec();
-        altered[at] ^= 0x10;
+        altered[offset] ^= 0x10;
         let altered = with_digest(altered);
-        assert!(DiskKey::parse_locked(&altered, &unlock_key(1)).is_err(), "byte {at}");
-        assert!(DiskKey::parse(&altered).is_err(), "byte {at}");
+        assert!(DiskKey::parse_locked(&altered, &unlock_key(1)).is_err(), "byte {offset}");
+        assert!(DiskKey::parse(&altered).is_err(), "byte {offset}");
     }
     // Mix a locked slot and a plaintext slot in one file.
-    let clear = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
+    let plaintext = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
     let mut mixed = file[..HEAD_BYTES + SLOT_BYTES].to_vec();
     mixed[10] = 2;
-    mixed.extend_from_slice(&clear[HEAD_BYTES..]);
+    mixed.extend_from_slice(&plaintext[HEAD_BYTES..]);
     assert!(DiskKey::parse(&with_digest(mixed.clone())).is_err());
     assert!(DiskKey::parse_locked(&with_digest(mixed), &unlock_key(1)).is_err());
 }
@@ -96,20 +96,20 @@ fn disk_keys_can_be_added_and_removed() {
     );
     let file = change.file.clone();
     key.take(change);
-    let read = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
-    for one in [&key, &read] {
-        assert_eq!((one.expose(), one.newest()), (&[2; 32], 1));
-        assert_eq!(one.all(), [(1, &[2; 32]), (0, &[1; 32])]);
-        assert_eq!((one.generation(0), one.generation(2)), (Some(&[1; 32]), None));
-        assert!(one.is_locked());
+    let parsed = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
+    for disk_key in [&key, &parsed] {
+        assert_eq!((disk_key.expose(), disk_key.newest()), (&[2; 32], 1));
+        assert_eq!(disk_key.all(), [(1, &[2; 32]), (0, &[1; 32])]);
+        assert_eq!((disk_key.generation(0), disk_key.generation(2)), (Some(&[1; 32]), None));
+        assert!(disk_key.is_locked());
     }
-    let change = read.without_before(1, &mut nonces()).unwrap();
+    let change = parsed.without_before(1, &mut nonces()).unwrap();
     let file = change.file.clone();
-    read.take(change);
-    assert_eq!((read.first_kept(), read.newest()), (1, 1));
-    let last = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
-    assert_eq!(last.all(), [(0, &[2; 32])]);
-    let change = last.change(None, None, &mut nonces()).unwrap();
+    parsed.take(change);
+    assert_eq!((parsed.first_kept(), parsed.newest()), (1, 1));
+    let reparsed = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
+    assert_eq!(reparsed.all(), [(0, &[2; 32])]);
+    let change = reparsed.change(None, None, &mut nonces()).unwrap();
     assert_eq!(DiskKey::parse(&change.file).ok().unwrap().expose(), &[2; 32]);
 }
 

@@ -100,8 +100,8 @@ pub(super) fn encode_segment(
     block[24..32].copy_from_slice(&head.size.to_le_bytes());
     block[32..64].copy_from_slice(&head.salt);
     let segment = key.segment(head.number, &head.salt, generation);
-    let (data, tag) = block.split_at_mut(SEGMENT_HEAD - TAG);
-    tag.copy_from_slice(&segment.seal(0, data, &mut []));
+    let (header, tag) = block.split_at_mut(SEGMENT_HEAD - TAG);
+    tag.copy_from_slice(&segment.seal(0, header, &mut []));
     (block, segment)
 }
 
@@ -123,11 +123,11 @@ pub(super) fn parse_segment(
         size: u64::from_le_bytes(array(block, 24)),
         salt: array(block, 32),
     };
-    let (data, tag) = block.split_at(SEGMENT_HEAD - TAG);
+    let (header, tag) = block.split_at(SEGMENT_HEAD - TAG);
     let mut generations = key.disk_key.all().into_iter().map(|(generation, _)| generation);
     let opened = generations.find_map(|generation| {
         let segment = key.segment(head.number, &head.salt, generation);
-        segment.open(0, data, &mut tag.to_vec()).map(|()| (segment, generation))
+        segment.open(0, header, &mut tag.to_vec()).map(|()| (segment, generation))
     });
     let (segment, generation) = opened.ok_or(FormatError::Damaged)?;
     Ok((head, segment, generation))
@@ -184,8 +184,8 @@ pub(super) fn batch_length(head: &[u8]) -> usize {
     if head.len() < BATCH_HEAD || u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC {
         return BATCH_HEAD;
     }
-    let body = usize::try_from(u32::from_le_bytes(array(head, 4))).unwrap_or(usize::MAX);
-    body.saturating_add(BATCH_HEAD).checked_next_multiple_of(BATCH_ALIGN).unwrap_or(usize::MAX)
+    let body_len = usize::try_from(u32::from_le_bytes(array(head, 4))).unwrap_or(usize::MAX);
+    body_len.saturating_add(BATCH_HEAD).checked_next_multiple_of(BATCH_ALIGN).unwrap_or(usize::MAX)
 }
 
 /// Parses and decrypts the batch at the start of `bytes`. The caller must check the chain.
@@ -206,17 +206,17 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
     if counter == 0 {
         return Err(FormatError::Damaged);
     }
-    let mut opened = Zeroizing::new(Vec::with_capacity(body_len + TAG));
-    opened.extend_from_slice(body);
-    opened.extend_from_slice(&tag);
-    key.open(counter, &head[..TAG_AT], &mut opened).ok_or(FormatError::Damaged)?;
-    opened.truncate(body_len);
+    let mut plaintext = Zeroizing::new(Vec::with_capacity(body_len + TAG));
+    plaintext.extend_from_slice(body);
+    plaintext.extend_from_slice(&tag);
+    key.open(counter, &head[..TAG_AT], &mut plaintext).ok_or(FormatError::Damaged)?;
+    plaintext.truncate(body_len);
     let length = end.next_multiple_of(BATCH_ALIGN);
     let padding = bytes.get(end..length.min(bytes.len())).unwrap_or_default();
     if padding != &[0; BATCH_ALIGN][..padding.len()] {
         return Err(FormatError::Damaged);
     }
-    Ok(Batch { counter, previous_tag: array(head, 16), tag, body: opened, length })
+    Ok(Batch { counter, previous_tag: array(head, 16), tag, body: plaintext, length })
 }
 
 impl SegmentKey {
@@ -228,20 +228,20 @@ impl SegmentKey {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    fn associated(&self, data: &[u8]) -> Aad<Vec<u8>> {
-        Aad::from([data, &self.number.to_le_bytes()].concat())
+    fn associated(&self, header: &[u8]) -> Aad<Vec<u8>> {
+        Aad::from([header, &self.number.to_le_bytes()].concat())
     }
 
-    fn seal(&self, counter: u64, data: &[u8], body: &mut [u8]) -> [u8; TAG] {
-        let aad = self.associated(data);
+    fn seal(&self, counter: u64, header: &[u8], body: &mut [u8]) -> [u8; TAG] {
+        let aad = self.associated(header);
         let tag = self.key.seal_in_place_separate_tag(Self::nonce(counter), aad, body);
         let tag = tag.expect("a batch is far below the cipher's limit");
         tag.as_ref().try_into().expect("the cipher's tag has 16 bytes")
     }
 
     /// Decrypts a buffer in place. The buffer contains the body, followed by its tag.
-    fn open(&self, counter: u64, data: &[u8], body_and_tag: &mut [u8]) -> Option<()> {
-        let aad = self.associated(data);
+    fn open(&self, counter: u64, header: &[u8], body_and_tag: &mut [u8]) -> Option<()> {
+        let aad = self.associated(header);
         self.key.open_in_place(Self::nonce(counter), aad, body_and_tag).ok().map(|_| ())
     }
 }

@@ -67,8 +67,8 @@ impl Index {
     /// Returns a segment's disk key generation and disk usage.
     pub(super) fn kind(&self, number: u64) -> Option<(usize, u64)> {
         let segments = self.0.lock();
-        let found = segments.iter().find(|segment| segment.number == number);
-        found.map(|segment| (segment.generation, segment.bytes))
+        let segment = segments.iter().find(|segment| segment.number == number);
+        segment.map(|segment| (segment.generation, segment.bytes))
     }
 
     /// Returns the oldest disk key generation that any segment uses.
@@ -89,8 +89,8 @@ impl Index {
     /// Forgets the entries after the given index.
     pub(super) fn truncate(&self, after: Option<u64>) {
         for segment in self.0.lock().iter_mut().rev() {
-            let kept = segment.batches.partition_point(|(first, _)| Some(*first) <= after);
-            segment.batches.truncate(kept);
+            let new_len = segment.batches.partition_point(|(first, _)| Some(*first) <= after);
+            segment.batches.truncate(new_len);
         }
     }
 
@@ -102,23 +102,23 @@ impl Index {
     /// Returns the first entry in the last `bytes` bytes of the log, or `None` if the log is
     /// shorter.
     fn first_of_last(&self, bytes: u64) -> Option<u64> {
-        let block = u64::try_from(BATCH_ALIGN).expect("sizes fit in 64 bits");
+        let block_bytes = u64::try_from(BATCH_ALIGN).expect("sizes fit in 64 bits");
         let segments = self.0.lock();
         let batches = segments.iter().rev().flat_map(|segment| {
             segment.batches.iter().rev().map(|(first, start)| (segment.number, *first, *start))
         });
-        let mut seen = 0_u64;
-        let mut behind = None::<(u64, u32)>;
+        let mut total = 0_u64;
+        let mut later_batch = None::<(u64, u32)>;
         for (number, first, start) in batches {
             // A segment's last batch counts as one block, because the index does not record its
             // end.
-            let end = behind.filter(|(other, _)| *other == number);
+            let end = later_batch.filter(|(other, _)| *other == number);
             let blocks = end.map_or(1, |(_, end)| end.saturating_sub(start));
-            seen = seen.saturating_add(u64::from(blocks).saturating_mul(block));
-            if seen >= bytes {
+            total = total.saturating_add(u64::from(blocks).saturating_mul(block_bytes));
+            if total >= bytes {
                 return Some(first);
             }
-            behind = Some((number, start));
+            later_batch = Some((number, start));
         }
         None
     }
@@ -126,11 +126,11 @@ impl Index {
     /// Returns the index up to which entries must be purged for the remaining segments to fit in
     /// `bytes`.
     fn last_beyond(&self, bytes: u64) -> Option<u64> {
-        let mut taken = 0_u64;
+        let mut total = 0_u64;
         let mut next = None::<u64>;
         for segment in self.0.lock().iter().rev() {
-            taken = taken.saturating_add(segment.bytes);
-            if taken > bytes {
+            total = total.saturating_add(segment.bytes);
+            if total > bytes {
                 return next?.checked_sub(1);
             }
             next = segment.batches.first().map(|(first, _)| *first).or(next);
@@ -142,10 +142,10 @@ impl Index {
         let segments = self.0.lock();
         let mut next = u64::MAX;
         for segment in segments.iter().rev() {
-            let behind = segment.batches.partition_point(|(first, _)| *first <= index);
-            next = segment.batches.get(behind).map_or(next, |(first, _)| *first);
+            let split = segment.batches.partition_point(|(first, _)| *first <= index);
+            next = segment.batches.get(split).map_or(next, |(first, _)| *first);
             let IndexedSegment { number, salt, generation, .. } = *segment;
-            if let Some((_, block)) = behind.checked_sub(1).and_then(|at| segment.batches.get(at)) {
+            if let Some((_, block)) = split.checked_sub(1).and_then(|slot| segment.batches.get(slot)) {
                 return Some(BatchLocation { number, salt, generation, block: *block, next });
             }
         }
@@ -158,29 +158,29 @@ impl Index {
     /// single entry is larger. Entries that were purged concurrently are omitted.
     pub(super) fn read(
         &self,
-        folder: &dyn Folder,
+        dir: &dyn Folder,
         key: &LogKey,
         range: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<(Position, Vec<u8>)>> {
-        let mut taken = BoundedEntries { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut collected = BoundedEntries { entries: Vec::new(), bytes: 0, bytes_max };
         let mut next = range.start;
         while next < range.end {
-            let Some(place) = self.find(next) else { break };
-            let batch = match entries_at(folder, key, &place) {
+            let Some(location) = self.find(next) else { break };
+            let batch = match entries_at(dir, key, &location) {
                 Ok(batch) => batch,
                 // The segment was released, and its file may have been reused.
-                Err(_) if self.find(next) != Some(place) => break,
+                Err(_) if self.find(next) != Some(location) => break,
                 Err(error) => return Err(error),
             };
-            let wanted = next..range.end.min(place.next);
-            let batch = batch.into_iter().filter(|(position, _)| wanted.contains(&position.index));
-            match taken.take(batch) {
+            let batch_range = next..range.end.min(location.next);
+            let batch = batch.into_iter().filter(|(position, _)| batch_range.contains(&position.index));
+            match collected.take(batch) {
                 Some(last) => next = last + 1,
                 None => break,
             }
         }
-        Ok(taken.entries)
+        Ok(collected.entries)
     }
 }
 
@@ -211,15 +211,15 @@ impl BoundedEntries {
 
 /// Reads a batch's entries, applying any truncations within the batch.
 fn entries_at(
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     key: &LogKey,
-    place: &BatchLocation,
+    location: &BatchLocation,
 ) -> io::Result<Vec<(Position, Vec<u8>)>> {
-    let name = segment_name(place.number);
-    let key = key.segment(place.number, &place.salt, place.generation);
-    let offset = usize::try_from(place.block).map_err(io::Error::other)? * BATCH_ALIGN;
+    let name = segment_name(location.number);
+    let key = key.segment(location.number, &location.salt, location.generation);
+    let offset = usize::try_from(location.block).map_err(io::Error::other)? * BATCH_ALIGN;
     let damaged = || io::Error::other(format!("log/{name}: offset {offset}: damaged"));
-    let batch = Window::open(folder, &name, BATCH_CHUNK_BYTES)?.batch(&key, offset)?;
+    let batch = Window::open(dir, &name, BATCH_CHUNK_BYTES)?.batch(&key, offset)?;
     let batch = batch.map_err(|_| damaged())?;
     let mut entries: Vec<(Position, Vec<u8>)> = Vec::new();
     for record in decode(&batch.body).ok_or_else(damaged)? {
@@ -247,8 +247,8 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    pub(super) fn new(folder: Arc<dyn Folder>, key: LogKey, index: Index) -> Self {
-        Self { folder, key, index }
+    pub(super) fn new(dir: Arc<dyn Folder>, key: LogKey, index: Index) -> Self {
+        Self { folder: dir, key, index }
     }
 
     /// Reads the flushed entries in `range`, in order. Returns at most `bytes_max` bytes, unless a

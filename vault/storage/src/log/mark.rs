@@ -53,7 +53,7 @@ fn number_in(key: &LogKey, slot: &[u8]) -> Result<u64, FileError> {
     let older = key.disk_key.all().into_iter().skip(1);
     // Until startup completes, a slot may be sealed under an older key.
     let body = older.fold(open(key.disk_key.expose()), |opened, (_, disk_key)| {
-        opened.or_else(|refused| open(disk_key).map_err(|_| refused))
+        opened.or_else(|error| open(disk_key).map_err(|_| error))
     })?;
     if body.len() != 8 || slot.len() != SLOT || rest.iter().any(|byte| *byte != 0) {
         return Err(torn);
@@ -86,7 +86,7 @@ impl MarkFile {
             // A partially written slot is acceptable if there is a segment newer than the one in
             // the intact slot. The segment is written first, so this is what a crash during the
             // update leaves behind.
-            [Ok(whole), Err(_)] | [Err(_), Ok(whole)] if newest > whole => whole,
+            [Ok(intact), Err(_)] | [Err(_), Ok(intact)] if newest > intact => intact,
             [Err(_), _] => return Err(damaged(0)),
             [Ok(_), Err(_)] => return Err(damaged(SLOT)),
         };

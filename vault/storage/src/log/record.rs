@@ -246,8 +246,8 @@ mod tests {
         for record in all() {
             let mut bytes = Vec::new();
             encode(&record, &mut bytes);
-            for cut in 1..bytes.len() {
-                assert_eq!(decode(&bytes[..cut]), None, "{record:?} truncated at {cut}");
+            for length in 1..bytes.len() {
+                assert_eq!(decode(&bytes[..length]), None, "{record:?} truncated at {length}");
             }
         }
         for bytes in [&[99, 0, 0, 0, 0][..], &[1, 255, 255, 255, 255], &[7, 1, 0, 0, 0, 0]] {

@@ -80,53 +80,53 @@ pub(super) struct VerifiedLog {
 
 /// Reads and verifies a whole log, keeping up to `keep_bytes` of the newest entries in memory.
 pub(super) fn read(
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     key: &LogKey,
     keep_bytes: usize,
     visit: EntryVisitor<'_>,
-    is_wanted: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<VerifiedLog, LogError> {
-    let names = folder.names().map_err(|source| io_error("listing", "log", source))?;
+    let names = dir.names().map_err(|source| io_error("listing", "log", source))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
     numbers.sort_unstable();
     // Ignore the segments before a gap in the numbering. After a power failure, any of the segments
     // that were deleted together may reappear. If entries are really missing, that is detected
     // below.
     let gap = numbers.windows(2).rposition(|pair| pair[0].checked_add(1) != Some(pair[1]));
-    let (released, numbers) = numbers.split_at(gap.map_or(0, |at| at + 1));
-    let mut reading = Replay::new(keep_bytes, visit);
+    let (released, numbers) = numbers.split_at(gap.map_or(0, |index| index + 1));
+    let mut replay = Replay::new(keep_bytes, visit);
     for number in numbers {
-        if !is_wanted() {
+        if !should_continue() {
             return Err(LogError::Cancelled);
         }
-        reading.segment(folder, key, *number, Some(number) == numbers.last())?;
+        replay.segment(dir, key, *number, Some(number) == numbers.last())?;
     }
-    reading.tail.free = names.into_iter().filter(|name| name.starts_with(SPARE)).collect();
-    reading.tail.free.extend(released.iter().map(|number| segment_name(*number)));
-    let last_batch = std::mem::take(&mut reading.last_batch);
-    let (mut recovered, tail) = reading.finish(released.last().copied())?;
+    replay.tail.free = names.into_iter().filter(|name| name.starts_with(SPARE)).collect();
+    replay.tail.free.extend(released.iter().map(|number| segment_name(*number)));
+    let last_batch = std::mem::take(&mut replay.last_batch);
+    let (mut recovered, tail) = replay.finish(released.last().copied())?;
     // Read the last entry from disk if a truncation removed all the entries that were kept in
     // memory.
     if let (None, Some(last)) =
         (recovered.entries.back(), tail.last.filter(|_| recovered.first.is_some()))
     {
-        recovered.entries = one_entry(folder, key, &tail.index, last)?.into_iter().collect();
+        recovered.entries = one_entry(dir, key, &tail.index, last)?.into_iter().collect();
     }
     Ok(VerifiedLog { recovered, tail, last_batch })
 }
 
 /// Reads a log and prepares it for further writing.
 pub(super) fn recover(
-    place: &LogLocation,
+    location: &LogLocation,
     key: &LogKey,
     keep_bytes: usize,
     visit: EntryVisitor<'_>,
 ) -> Result<(Recovered, Tail), LogError> {
-    let folder = place.folder.as_ref();
+    let dir = location.folder.as_ref();
     let VerifiedLog { recovered, mut tail, last_batch } =
-        read(folder, key, keep_bytes, visit, &|| true)?;
-    place.mark.check(key, tail.last_number)?;
-    make_durable(folder, tail.last_number, &last_batch)?;
+        read(dir, key, keep_bytes, visit, &|| true)?;
+    location.mark.check(key, tail.last_number)?;
+    make_durable(dir, tail.last_number, &last_batch)?;
     tail.replace_unused();
     Ok((recovered, tail))
 }
@@ -135,15 +135,15 @@ pub(super) fn recover(
 /// rewritten because, after a failed flush, the kernel marks pages as clean even though they never
 /// reached the disk. The directory is flushed too, so that a spare file is not reused while it
 /// still has its old name on disk.
-fn make_durable(folder: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
+fn make_durable(dir: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
     if number != 0 {
         let name = segment_name(number);
-        let file = folder.open(&name).map_err(|source| io_error("opening", &name, source))?;
+        let file = dir.open(&name).map_err(|source| io_error("opening", &name, source))?;
         let written = file.write_at(last_batch.offset, &last_batch.bytes);
         written.map_err(|source| io_error("writing", &name, source))?;
         file.flush().map_err(|source| io_error("flushing", &name, source))?;
     }
-    folder.flush().map_err(|source| io_error("flushing", "log", source))
+    dir.flush().map_err(|source| io_error("flushing", "log", source))
 }
 
 /// The last batch of the newest segment, as it was read.
@@ -198,22 +198,22 @@ enum NextBatch {
 }
 
 impl Segment<'_> {
-    /// Reads the batch at offset `at`, provided that it links to `before`. If `before` is `None`,
+    /// Reads the batch at `offset`, provided that it links to `previous`. If `previous` is `None`,
     /// returns the segment's first batch.
     fn following(
         &mut self,
-        at: usize,
-        before: Option<PreviousBatch>,
+        offset: usize,
+        previous: Option<PreviousBatch>,
     ) -> Result<NextBatch, LogError> {
-        let Some(before) = before else {
+        let Some(previous) = previous else {
             let opening = std::mem::replace(&mut self.first, Batch::none());
             return Ok(NextBatch::Batch(opening));
         };
-        let batch = self.window.batch(&self.key, at);
+        let batch = self.window.batch(&self.key, offset);
         Ok(match batch.map_err(|source| io_error("reading", self.name, source))? {
             // Allow gaps in the counter, because a value is skipped when a batch overwrites a seal
             // record.
-            Ok(batch) if batch.counter > before.counter && batch.previous_tag == before.tag => {
+            Ok(batch) if batch.counter > previous.counter && batch.previous_tag == previous.tag => {
                 NextBatch::Batch(batch)
             }
             Ok(_) | Err(FormatError::Damaged | FormatError::Version(_)) => {
@@ -225,16 +225,16 @@ impl Segment<'_> {
 }
 
 fn open_segment<'a>(
-    folder: &'a dyn Folder,
+    dir: &'a dyn Folder,
     key: &LogKey,
     number: u64,
     name: &'a str,
 ) -> Result<Segment<'a>, LogError> {
-    let io = |source| io_error("reading", name, source);
-    let mut window = Window::open(folder, name, SCAN_CHUNK_BYTES).map_err(io)?;
+    let read_error = |source| io_error("reading", name, source);
+    let mut window = Window::open(dir, name, SCAN_CHUNK_BYTES).map_err(read_error)?;
     let damaged = |offset| LogError::Damaged { file: name.to_owned(), offset };
-    let parsed = parse_segment(key, window.at(0, SEGMENT_HEAD).map_err(io)?);
-    let (head, segment_key, generation) = parsed.map_err(|broken| match broken {
+    let parsed = parse_segment(key, window.at(0, SEGMENT_HEAD).map_err(read_error)?);
+    let (head, segment_key, generation) = parsed.map_err(|error| match error {
         FormatError::Absent | FormatError::Damaged => damaged(0),
         FormatError::Version(found) => LogError::Version { file: name.to_owned(), found },
     })?;
@@ -245,7 +245,7 @@ fn open_segment<'a>(
     if usize::try_from(head.size).map_or(true, |size| window.length() < size) {
         return Err(damaged(window.length()));
     }
-    let first = window.batch(&segment_key, SEGMENT_HEAD).map_err(io)?;
+    let first = window.batch(&segment_key, SEGMENT_HEAD).map_err(read_error)?;
     let first = first.ok().filter(|batch| batch.counter == 1);
     // A segment is renamed into place only after its opening record is flushed, so an invalid first
     // batch is corruption rather than a torn tail.
@@ -267,35 +267,35 @@ fn is_seal(batch: &Batch) -> bool {
 fn stop(
     segment: &mut Segment<'_>,
     end: usize,
-    last: u64,
-    is_end: bool,
+    last_counter: u64,
+    is_clean_end: bool,
 ) -> Result<SegmentEnd, LogError> {
     #[cfg(debug_assertions)]
     if coffer_core::planted::on(coffer_core::planted::Bug::CorruptionTreatedAsTornTail) {
-        return Ok(if is_end { SegmentEnd::Clean } else { SegmentEnd::Torn });
+        return Ok(if is_clean_end { SegmentEnd::Clean } else { SegmentEnd::Torn });
     }
-    let mut at = end;
-    while at < segment.window.length() {
-        let batch = segment.window.batch(&segment.key, at);
+    let mut offset = end;
+    while offset < segment.window.length() {
+        let batch = segment.window.batch(&segment.key, offset);
         let batch = batch.map_err(|source| io_error("reading", segment.name, source))?;
-        if batch.is_ok_and(|batch| batch.counter > last) {
+        if batch.is_ok_and(|batch| batch.counter > last_counter) {
             return Ok(SegmentEnd::Damaged);
         }
-        at += BATCH_ALIGN;
+        offset += BATCH_ALIGN;
     }
-    Ok(if is_end { SegmentEnd::Clean } else { SegmentEnd::Torn })
+    Ok(if is_clean_end { SegmentEnd::Clean } else { SegmentEnd::Torn })
 }
 
 /// Reads a single entry by index.
 fn one_entry(
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     key: &LogKey,
     index: &Index,
-    at: u64,
+    entry_index: u64,
 ) -> Result<Option<(Position, Vec<u8>)>, LogError> {
-    let read = index.read(folder, key, at..at.saturating_add(1), 0);
-    let mut read = read.map_err(|source| io_error("reading", "log", source))?;
-    Ok(read.pop())
+    let entries = index.read(dir, key, entry_index..entry_index.saturating_add(1), 0);
+    let mut entries = entries.map_err(|source| io_error("reading", "log", source))?;
+    Ok(entries.pop())
 }
 
 struct Replay<'a> {
@@ -336,21 +336,21 @@ impl<'a> Replay<'a> {
 
     fn segment(
         &mut self,
-        folder: &dyn Folder,
+        dir: &dyn Folder,
         key: &LogKey,
         number: u64,
         is_newest: bool,
     ) -> Result<(), LogError> {
         let name = segment_name(number);
-        let mut segment = open_segment(folder, key, number, &name)?;
+        let mut segment = open_segment(dir, key, number, &name)?;
         self.opening(&segment.opening)?;
         self.tail.index.segment(number, segment.salt, segment.generation, 0);
         let mut highest = 0;
         let mut end = SEGMENT_HEAD;
-        let mut last = (0, 0);
-        let mut before = None;
+        let mut last_span = (0, 0);
+        let mut previous = None;
         let is_absent = loop {
-            let batch = match segment.following(end, before)? {
+            let batch = match segment.following(end, previous)? {
                 NextBatch::Batch(batch) => batch,
                 NextBatch::End { is_absent } => break is_absent,
             };
@@ -359,25 +359,25 @@ impl<'a> Replay<'a> {
             // to them.
             if !is_seal {
                 (self.tail.last_counter, self.tail.last_tag) = (batch.counter, batch.tag);
-                last = (end, batch.length);
+                last_span = (end, batch.length);
             }
             let damaged = || LogError::Damaged { file: name.clone(), offset: end };
             self.records(&batch, end, &mut highest).ok_or_else(damaged)?;
-            before = Some(PreviousBatch { counter: batch.counter, tag: batch.tag, is_seal });
+            previous = Some(PreviousBatch { counter: batch.counter, tag: batch.tag, is_seal });
             end += batch.length;
         };
-        if let Some(before) = before.filter(|_| is_newest) {
+        if let Some(previous) = previous.filter(|_| is_newest) {
             // Any data after a seal record is left over from before the file was reused.
-            let is_end = is_absent || before.is_seal;
-            self.stop = Some(stop(&mut segment, end, before.counter, is_end)?);
+            let is_clean_end = is_absent || previous.is_seal;
+            self.stop = Some(stop(&mut segment, end, previous.counter, is_clean_end)?);
         }
-        let (offset, length) = last;
+        let (offset, length) = last_span;
         if is_newest {
             let bytes = segment.window.at(offset, length);
             let bytes = bytes.map_err(|source| io_error("reading", &name, source))?.to_vec();
             let offset = u64::try_from(offset).expect("sizes fit in 64 bits");
             self.last_batch = LastBatch { offset, bytes };
-            self.tail.unused = (last.0 == SEGMENT_HEAD).then_some(segment.opening);
+            self.tail.unused = (last_span.0 == SEGMENT_HEAD).then_some(segment.opening);
         }
         self.tail.index.expires_at(u64::try_from(end).expect("sizes fit in 64 bits"));
         self.tail.last_number = segment.number;
@@ -397,9 +397,9 @@ impl<'a> Replay<'a> {
             self.last = opening.last;
             return Ok(());
         }
-        let ended = (self.tail.last_number, self.tail.last_counter, self.tail.last_tag);
-        let said = (opening.previous, opening.previous_counter, opening.previous_tag);
-        if ended != said {
+        let actual = (self.tail.last_number, self.tail.last_counter, self.tail.last_tag);
+        let recorded = (opening.previous, opening.previous_counter, opening.previous_tag);
+        if actual != recorded {
             let file = segment_name(self.tail.last_number);
             return Err(LogError::Damaged { file, offset: self.end });
         }
@@ -421,12 +421,12 @@ impl<'a> Replay<'a> {
                 let next = self.last.map_or(0, |last| last.saturating_add(1));
                 // A gap is allowed after a snapshot is installed, because the log then resumes
                 // right after the snapshot's last index.
-                let starts = self.last_entry.is_none()
+                let follows_snapshot = self.last_entry.is_none()
                     && self
                         .recovered
                         .purged
-                        .is_some_and(|p| p.index.checked_add(1) == Some(position.index));
-                if position.index != next && !starts {
+                        .is_some_and(|purged| purged.index.checked_add(1) == Some(position.index));
+                if position.index != next && !follows_snapshot {
                     return None;
                 }
                 *highest = (*highest).max(position.index);
@@ -490,10 +490,10 @@ impl<'a> Replay<'a> {
         let first = self.recovered.first;
         // Fail if a removed segment had unpurged entries, or if there is a gap after the purged
         // ones.
-        let missed =
+        let gap =
             first.filter(|first| *first > purged.map_or(0, |index| index.saturating_add(1)));
-        let gone = self.gone.filter(|gone| purged < Some(*gone));
-        if let Some(first) = missed.or(gone) {
+        let unpurged = self.gone.filter(|unpurged| purged < Some(*unpurged));
+        if let Some(first) = gap.or(unpurged) {
             return Err(released.map_or(LogError::EntriesMissing { first }, |number| {
                 LogError::SegmentMissing { number: number + 1 }
             }));

@@ -90,27 +90,27 @@ fn key() -> LogKey {
     LogKey { context: b"node".to_vec(), disk_key }
 }
 
-fn open_memory(folder: &Memory) -> Result<(Recovered, LogWriter), LogError> {
-    let mut salt = u8::try_from(folder.names().unwrap().len()).unwrap();
+fn open_memory(dir: &Memory) -> Result<(Recovered, LogWriter), LogError> {
+    let mut salt = u8::try_from(dir.names().unwrap().len()).unwrap();
     let entropy = move || {
         salt = salt.wrapping_add(101);
         [salt; 32]
     };
     let fault = |fault: Fault| panic!("{fault}");
-    open(Arc::new(folder.clone()), key(), OPTIONS, Box::new(entropy), Box::new(fault))
+    open(Arc::new(dir.clone()), key(), OPTIONS, Box::new(entropy), Box::new(fault))
 }
 
-fn recovered(folder: &Memory) -> Result<Recovered, LogError> {
+fn recovered(dir: &Memory) -> Result<Recovered, LogError> {
     // Use a copy, because opening a log starts a new segment.
-    open_memory(&folder.frozen()).map(|(recovered, _)| recovered)
+    open_memory(&dir.frozen()).map(|(recovered, _)| recovered)
 }
 
 fn write(writer: &LogWriter, records: Vec<Record>) {
-    let (sender, done) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let submission =
         Submission { records, done: Some(Box::new(move |result| sender.send(result).unwrap())) };
     writer.submit(submission);
-    done.recv().unwrap().unwrap();
+    receiver.recv().unwrap().unwrap();
 }
 
 fn entry(index: u64, size: usize) -> Record {
@@ -127,23 +127,23 @@ fn indexes(recovered: &Recovered) -> Vec<u64> {
 
 /// Returns a one-segment log with three acknowledged batches and a seal.
 fn small_log() -> Memory {
-    let folder = Memory::default();
-    let (_, writer) = open_memory(&folder).unwrap();
+    let dir = Memory::default();
+    let (_, writer) = open_memory(&dir).unwrap();
     write(&writer, vec![Record::Vote(Vote { term: 1, node: 1, committed: true })]);
     write(&writer, vec![entry(0, 10), entry(1, 10)]);
     write(&writer, vec![entry(2, 10), Record::Committed(at(1))]);
-    folder
+    dir
 }
 
 #[test]
 fn segment_matches_golden_bytes() {
-    let folder = Memory::default();
+    let dir = Memory::default();
     let fault = Box::new(|fault: Fault| panic!("{fault}"));
-    let opened = open(Arc::new(folder.clone()), key(), OPTIONS, Box::new(|| [7; 32]), fault);
+    let opened = open(Arc::new(dir.clone()), key(), OPTIONS, Box::new(|| [7; 32]), fault);
     let (_, writer) = opened.unwrap();
     write(&writer, vec![Record::Vote(Vote { term: 1, node: 1, committed: true }), entry(0, 10)]);
     drop(writer);
-    let bytes = folder.read("0000000000000001.seg").unwrap();
+    let bytes = dir.read("0000000000000001.seg").unwrap();
     // Compare four blocks: the header, the opening record, one batch, and the seal record written
     // at shutdown.
     coffer_testkit::assert_golden("log-segment", &bytes[..4096 * 4]);
@@ -151,9 +151,9 @@ fn segment_matches_golden_bytes() {
 
 #[test]
 fn acknowledged_records_survive_restarts() {
-    let folder = small_log();
+    let dir = small_log();
     for _ in 0..3 {
-        let (recovered, _writer) = open_memory(&folder).unwrap();
+        let (recovered, _writer) = open_memory(&dir).unwrap();
         assert_eq!(indexes(&recovered), [0, 1, 2]);
         assert_eq!(recovered.vote, Some(Vote { term: 1, node: 1, committed: true }));
         assert_eq!(recovered.committed, Some(at(1)));
@@ -163,28 +163,28 @@ fn acknowledged_records_survive_restarts() {
 
 #[test]
 fn multi_segment_log_recovers_and_reuses_purged_segments() {
-    let folder = Memory::default();
-    let (_, writer) = open_memory(&folder).unwrap();
+    let dir = Memory::default();
+    let (_, writer) = open_memory(&dir).unwrap();
     for index in 0..100 {
         write(&writer, vec![entry(index, 2000)]);
     }
-    let all = recovered(&folder).unwrap();
-    assert_eq!(indexes(&all), (0..100).collect::<Vec<_>>());
+    let before = recovered(&dir).unwrap();
+    assert_eq!(indexes(&before), (0..100).collect::<Vec<_>>());
     write(&writer, vec![Record::Purge(at(89))]);
     write(&writer, vec![entry(100, 10)]);
     drop(writer);
-    let rest = recovered(&folder).unwrap();
-    assert_eq!(indexes(&rest), (90..=100).collect::<Vec<_>>());
-    assert_eq!(rest.purged, Some(at(89)));
-    let names = folder.names().unwrap();
+    let after = recovered(&dir).unwrap();
+    assert_eq!(indexes(&after), (90..=100).collect::<Vec<_>>());
+    assert_eq!(after.purged, Some(at(89)));
+    let names = dir.names().unwrap();
     assert!(names.len() < 8, "{names:?}");
     assert!(names.iter().any(|name| name.starts_with("spare.")), "{names:?}");
 }
 
 #[test]
 fn uncached_entries_are_read_from_disk() {
-    let folder = Memory::default();
-    let (_, writer) = open_memory(&folder).unwrap();
+    let dir = Memory::default();
+    let (_, writer) = open_memory(&dir).unwrap();
     for index in 0..60 {
         write(&writer, vec![entry(index, 2000)]);
     }
@@ -193,108 +193,108 @@ fn uncached_entries_are_read_from_disk() {
     drop(writer);
     let options = Options { keep_bytes: 0, ..OPTIONS };
     let fault = Box::new(|fault: Fault| panic!("{fault}"));
-    let place = Arc::new(folder);
-    let (recovered, writer) = open(place, key(), options, Box::new(|| [201; 32]), fault).unwrap();
+    let location = Arc::new(dir);
+    let (recovered, writer) = open(location, key(), options, Box::new(|| [201; 32]), fault).unwrap();
     assert_eq!((recovered.first, indexes(&recovered)), (Some(30), vec![51]));
     write(&writer, vec![entry(52, 9)]);
-    let read = writer.reader().read(30..100, usize::MAX).unwrap();
-    let sizes: Vec<_> = read.iter().map(|(at, bytes)| (at.index, bytes.len())).collect();
+    let entries = writer.reader().read(30..100, usize::MAX).unwrap();
+    let sizes: Vec<_> = entries.iter().map(|(position, bytes)| (position.index, bytes.len())).collect();
     let old = (30..50).map(|index| (index, 2000));
     assert_eq!(sizes, old.chain([(50, 7), (51, 8), (52, 9)]).collect::<Vec<_>>());
-    let some = writer.reader().read(30..100, 5000).unwrap();
-    assert_eq!(some.len(), 2, "the read stops at the size limit");
+    let limited = writer.reader().read(30..100, 5000).unwrap();
+    assert_eq!(limited.len(), 2, "the read stops at the size limit");
     assert!(writer.reader().before_last(8 << 10).is_some_and(|index| index > 40));
 }
 
 #[test]
 fn truncated_entries_are_not_recovered() {
-    let folder = small_log();
-    let (_, writer) = open_memory(&folder).unwrap();
+    let dir = small_log();
+    let (_, writer) = open_memory(&dir).unwrap();
     write(&writer, vec![Record::Truncate(Some(0)), entry(1, 30)]);
     drop(writer);
-    let recovered = recovered(&folder).unwrap();
+    let recovered = recovered(&dir).unwrap();
     assert_eq!(indexes(&recovered), [0, 1]);
     assert_eq!(recovered.entries[1].1.len(), 30);
 }
 
 #[test]
 fn torn_last_batch_is_discarded_and_reported() {
-    let folder = small_log();
+    let dir = small_log();
     {
-        let (_, writer) = open_memory(&folder).unwrap();
+        let (_, writer) = open_memory(&dir).unwrap();
         write(&writer, vec![entry(3, 100)]);
         drop(writer);
     }
     let name = "0000000000000002.seg";
     // The batches are the opening record, entry 3 and a seal record. Remove the seal and corrupt
     // the entry, so that it looks like a torn write.
-    let file = folder.file(name).unwrap();
+    let file = dir.file(name).unwrap();
     file.lock()[4096 * 3..4096 * 4].fill(0);
     file.lock()[4096 * 2 + 80] ^= 1;
-    let recovered = recovered(&folder).unwrap();
+    let recovered = recovered(&dir).unwrap();
     assert_eq!(indexes(&recovered), [0, 1, 2]);
     assert_eq!(recovered.torn, Some(TornTail { file: name.into(), offset: 4096 * 2 }));
 }
 
 #[test]
 fn restart_without_writes_adds_no_segment() {
-    let folder = small_log();
-    let names = |folder: &Memory| {
-        let names = folder.names().unwrap().into_iter();
+    let dir = small_log();
+    let segment_names = |dir: &Memory| {
+        let names = dir.names().unwrap().into_iter();
         names
-            .filter(|name| std::path::Path::new(name).extension().is_some_and(|kind| kind == "seg"))
+            .filter(|name| std::path::Path::new(name).extension().is_some_and(|extension| extension == "seg"))
             .collect::<Vec<_>>()
     };
     for _ in 0..5 {
-        let (recovered, _writer) = open_memory(&folder).unwrap();
+        let (recovered, _writer) = open_memory(&dir).unwrap();
         assert_eq!(indexes(&recovered), [0, 1, 2]);
-        assert_eq!(names(&folder).len(), 2, "the current segment and the previous one");
+        assert_eq!(segment_names(&dir).len(), 2, "the current segment and the previous one");
     }
     for index in 3..6 {
-        let (_, writer) = open_memory(&folder).unwrap();
+        let (_, writer) = open_memory(&dir).unwrap();
         write(&writer, vec![entry(index, 10)]);
     }
-    assert_eq!(names(&folder).len(), 4);
-    assert_eq!(indexes(&recovered(&folder).unwrap()), (0..6).collect::<Vec<_>>());
+    assert_eq!(segment_names(&dir).len(), 4);
+    assert_eq!(indexes(&recovered(&dir).unwrap()), (0..6).collect::<Vec<_>>());
 }
 
 #[test]
 fn size_limit_determines_entries_to_purge() {
-    let folder = small_log();
+    let dir = small_log();
     for index in 3..6 {
-        let (_, writer) = open_memory(&folder).unwrap();
+        let (_, writer) = open_memory(&dir).unwrap();
         write(&writer, vec![entry(index, 10)]);
     }
-    let (_, writer) = open_memory(&folder).unwrap();
+    let (_, writer) = open_memory(&dir).unwrap();
     write(&writer, vec![entry(6, 10)]);
     // The newest segment counts at its full size. Each segment from an earlier run takes four
     // blocks: the header, the opening record, one entry and a seal record.
-    let whole = OPTIONS.segment_bytes;
-    let start = 4 * 4096;
-    let beyond = |bytes| writer.reader().last_beyond(bytes);
-    assert_eq!(beyond(whole + 5 * start), None);
-    assert_eq!(beyond(whole + 3 * start), Some(2));
-    assert_eq!(beyond(whole + 2 * start), Some(3));
-    assert_eq!(beyond(whole), Some(5));
-    assert_eq!(beyond(0), None, "the current segment is always kept");
+    let full_size = OPTIONS.segment_bytes;
+    let run_size = 4 * 4096;
+    let last_beyond = |bytes| writer.reader().last_beyond(bytes);
+    assert_eq!(last_beyond(full_size + 5 * run_size), None);
+    assert_eq!(last_beyond(full_size + 3 * run_size), Some(2));
+    assert_eq!(last_beyond(full_size + 2 * run_size), Some(3));
+    assert_eq!(last_beyond(full_size), Some(5));
+    assert_eq!(last_beyond(0), None, "the current segment is always kept");
     write(&writer, vec![Record::Purge(at(3))]);
     // Write another entry to wait for the purge, because files are only released after the purge is
     // acknowledged.
     write(&writer, vec![entry(7, 10)]);
-    assert_eq!(beyond(whole + 2 * start), None);
+    assert_eq!(last_beyond(full_size + 2 * run_size), None);
 }
 
 #[test]
 fn rekeyed_log_opens_without_the_old_disk_key() {
-    let folder = Memory::default();
+    let dir = Memory::default();
     let key = key();
     let disk_key = Arc::clone(&key.disk_key);
-    let start = |folder: Memory, key| {
+    let open_log = |dir: Memory, key| {
         let fault = |fault: Fault| panic!("{fault}");
         let entropy = Box::new(coffer_os::entropy::random::<32>);
-        open(Arc::new(folder), key, OPTIONS, entropy, Box::new(fault))
+        open(Arc::new(dir), key, OPTIONS, entropy, Box::new(fault))
     };
-    let (_, writer) = start(folder.clone(), key).unwrap();
+    let (_, writer) = open_log(dir.clone(), key).unwrap();
     write(&writer, vec![entry(0, 10)]);
     let fill = |bytes: &mut [u8]| bytes.fill(2);
     disk_key.take(disk_key.change(None, Some(&fill), &mut || [3; 24]).unwrap());
@@ -305,5 +305,5 @@ fn rekeyed_log_opens_without_the_old_disk_key() {
     disk_key.take(disk_key.without_before(1, &mut || [4; 24]).unwrap());
     let disk_key = Arc::new(DiskKey::parse(&disk_key.to_file(&mut || [5; 24])).unwrap());
     let key = LogKey { context: b"node".to_vec(), disk_key };
-    assert_eq!(indexes(&start(folder.frozen(), key).unwrap().0), [1, 2]);
+    assert_eq!(indexes(&open_log(dir.frozen(), key).unwrap().0), [1, 2]);
 }

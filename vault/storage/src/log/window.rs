@@ -23,9 +23,9 @@ pub(super) struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
-    pub(super) fn open(folder: &'a dyn Folder, name: &'a str, chunk: usize) -> io::Result<Self> {
-        let length = usize::try_from(folder.length(name)?).map_err(io::Error::other)?;
-        Ok(Self { folder, name, length, chunk, start: 0, bytes: Vec::new() })
+    pub(super) fn open(dir: &'a dyn Folder, name: &'a str, chunk_bytes: usize) -> io::Result<Self> {
+        let length = usize::try_from(dir.length(name)?).map_err(io::Error::other)?;
+        Ok(Self { folder: dir, name, length, chunk: chunk_bytes, start: 0, bytes: Vec::new() })
     }
 
     /// Returns the file's size.
@@ -37,12 +37,12 @@ impl<'a> Window<'a> {
     pub(super) fn at(&mut self, offset: usize, count: usize) -> io::Result<&[u8]> {
         let rest = self.length.saturating_sub(offset);
         let count = count.min(rest);
-        let is_here =
+        let is_buffered =
             offset >= self.start && offset - self.start + count <= self.bytes.len() && count > 0;
-        if !is_here && count > 0 {
+        if !is_buffered && count > 0 {
             self.bytes = vec![0; count.max(self.chunk).min(rest)];
-            let read = self.folder.read_at(self.name, as_u64(offset), &mut self.bytes)?;
-            self.bytes.truncate(read);
+            let n = self.folder.read_at(self.name, as_u64(offset), &mut self.bytes)?;
+            self.bytes.truncate(n);
             self.start = offset;
         }
         let from = offset.saturating_sub(self.start).min(self.bytes.len());

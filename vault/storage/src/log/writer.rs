@@ -96,9 +96,9 @@ pub(super) struct WriterSetup {
 }
 
 impl LogWriter {
-    pub(super) fn start(start: WriterSetup) -> Result<Self, LogError> {
-        let WriterSetup { folder, key, options, entropy, fault, tail, mark, pulse } = start;
-        let reader = LogReader::new(Arc::clone(&folder), key.clone(), tail.index.clone());
+    pub(super) fn start(setup: WriterSetup) -> Result<Self, LogError> {
+        let WriterSetup { folder: dir, key, options, entropy, fault, tail, mark, pulse } = setup;
+        let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
         let segments = tail.segments.iter().copied().collect();
         let free = tail.free.clone().into();
         let state = OpeningRecord {
@@ -113,7 +113,7 @@ impl LogWriter {
         let count = Arc::new(AtomicUsize::new(0));
         let renewal = Renewal::default();
         let mut writer = Writer {
-            folder,
+            folder: dir,
             key,
             options,
             entropy,
@@ -139,10 +139,10 @@ impl LogWriter {
         }
         let (queue, submissions) = mpsc::channel();
         let run = move || {
-            let ended = writer.run(&submissions);
+            let result = writer.run(&submissions);
             writer.end_spare();
-            let Err(failed) = ended else { return };
-            fault(failed);
+            let Err(error) = result else { return };
+            fault(error);
             // Fail all pending and future submissions until the log is dropped.
             for submission in submissions {
                 submission.refuse();
@@ -180,21 +180,21 @@ impl LogWriter {
 
     /// Queues records for writing. After a fault, `done` is called with an error.
     pub fn submit(&self, submission: Submission) {
-        let refused = match &self.queue {
+        let result = match &self.queue {
             None => return,
-            Some(Queue::Thread(queue)) => queue.send(submission).map_err(|refused| refused.0),
-            Some(Queue::Simulated(queue)) => queue.send(submission).map_err(|refused| refused.0),
+            Some(Queue::Thread(queue)) => queue.send(submission).map_err(|error| error.0),
+            Some(Queue::Simulated(queue)) => queue.send(submission).map_err(|error| error.0),
         };
-        if let Err(refused) = refused {
-            refused.refuse();
+        if let Err(submission) = result {
+            submission.refuse();
         }
     }
 }
 
 impl Submission {
     fn refuse(self) {
-        if let Some(done) = self.done {
-            done(Err(io::Error::other("the log's disk has failed")));
+        if let Some(callback) = self.done {
+            callback(Err(io::Error::other("the log's disk has failed")));
         }
     }
 }
@@ -294,9 +294,9 @@ impl Writer {
         submissions: &Receiver<Submission>,
     ) -> Result<(), Fault> {
         let purged_before = self.state.purged;
-        let (records, waiting) = self.gather(first, || submissions.try_recv().ok());
-        let put = self.put(&records);
-        self.flush_and_acknowledge(put, waiting, purged_before)
+        let (records, callbacks) = self.gather(first, || submissions.try_recv().ok());
+        let written = self.put(&records);
+        self.flush_and_acknowledge(written, callbacks, purged_before)
     }
 
     /// Encodes pending submissions up to the size limit, and returns their records and callbacks.
@@ -306,36 +306,36 @@ impl Writer {
         mut next: impl FnMut() -> Option<Submission>,
     ) -> (Vec<Record>, Vec<FlushCallback>) {
         let mut records = Vec::new();
-        let mut waiting = Vec::new();
-        let mut taken = Some(first);
+        let mut callbacks = Vec::new();
+        let mut pending = Some(first);
         start_batch(&mut self.buffer);
-        while let Some(submission) = taken {
+        while let Some(submission) = pending {
             for record in &submission.records {
                 encode(record, &mut self.buffer);
             }
             records.extend(submission.records);
-            waiting.extend(submission.done);
-            taken = (self.buffer.len() < self.options.batch_bytes).then(&mut next).flatten();
+            callbacks.extend(submission.done);
+            pending = (self.buffer.len() < self.options.batch_bytes).then(&mut next).flatten();
         }
         #[cfg(debug_assertions)]
         if planted::on(Bug::AcknowledgedBeforeFlush) {
-            waiting.drain(..).for_each(|done| done(Ok(())));
+            callbacks.drain(..).for_each(|callback| callback(Ok(())));
         }
-        (records, waiting)
+        (records, callbacks)
     }
 
     /// Flushes the written batch, and only then runs the callbacks.
     fn flush_and_acknowledge(
         &mut self,
-        put: Result<[u8; 16], Fault>,
-        waiting: Vec<FlushCallback>,
+        written: Result<[u8; 16], Fault>,
+        callbacks: Vec<FlushCallback>,
         purged_before: Option<Position>,
     ) -> Result<(), Fault> {
-        match put.and_then(|tag| self.flush_batch(tag)) {
-            Ok(()) => waiting.into_iter().for_each(|done| done(Ok(()))),
+        match written.and_then(|tag| self.flush_batch(tag)) {
+            Ok(()) => callbacks.into_iter().for_each(|callback| callback(Ok(()))),
             Err(fault) => {
-                for done in waiting {
-                    done(Err(io::Error::new(fault.source.kind(), "the log's disk has failed")));
+                for callback in callbacks {
+                    callback(Err(io::Error::new(fault.source.kind(), "the log's disk has failed")));
                 }
                 return Err(fault);
             }
@@ -405,12 +405,12 @@ impl Writer {
     /// Flushes the batch that was just written.
     fn flush_batch(&mut self, tag: [u8; 16]) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let flushed = current.file.flush();
         #[cfg(debug_assertions)]
         let flushed = if planted::on(Bug::FlushErrorIgnored) { Ok(()) } else { flushed };
         flushed.map_err(|source| fault("flushing", &current.name, source))?;
-        self.pulse.flushes().record(begun.elapsed());
+        self.pulse.flushes().record(started_at.elapsed());
         current.offset += as_u64(self.buffer.len());
         (current.last_counter, current.tag) = (current.counter, tag);
         current.is_sealed = false;
@@ -422,8 +422,8 @@ impl Writer {
     /// batch overwrites the seal instead of chaining to it, so a lost seal leaves no gap.
     fn seal_when_idle(&mut self) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
-        let fits = current.offset + as_u64(BATCH_ALIGN) <= self.options.segment_bytes;
-        if current.is_sealed || !fits {
+        let has_space = current.offset + as_u64(BATCH_ALIGN) <= self.options.segment_bytes;
+        if current.is_sealed || !has_space {
             return Ok(());
         }
         start_batch(&mut self.buffer);
@@ -442,7 +442,7 @@ impl Writer {
         }
         let number = self.state.previous + 1;
         let name = segment_name(number);
-        let draft = self.draft(number)?;
+        let temp_name = self.draft(number)?;
         let salt = (self.entropy)();
         let head = SegmentHead { number, size: self.options.segment_bytes, salt };
         let generation = self.key.disk_key.newest();
@@ -451,10 +451,10 @@ impl Writer {
         encode(&Record::Open(self.state), &mut self.buffer);
         let tag = finish_batch(&key, 1, &self.state.previous_tag, &mut self.buffer);
         bytes.extend_from_slice(&self.buffer);
-        let file = self.folder.open(&draft).map_err(|source| fault("opening", &draft, source))?;
-        file.write_at(0, &bytes).map_err(|source| fault("writing", &draft, source))?;
-        file.flush().map_err(|source| fault("flushing", &draft, source))?;
-        let renamed = self.folder.rename(&draft, &name).and_then(|()| self.folder.flush());
+        let file = self.folder.open(&temp_name).map_err(|source| fault("opening", &temp_name, source))?;
+        file.write_at(0, &bytes).map_err(|source| fault("writing", &temp_name, source))?;
+        file.flush().map_err(|source| fault("flushing", &temp_name, source))?;
+        let renamed = self.folder.rename(&temp_name, &name).and_then(|()| self.folder.flush());
         renamed.map_err(|source| fault("renaming to", &name, source))?;
         // Update the mark file before anything in the new segment is acknowledged.
         let marked = self.mark.set(&self.key, number, (self.entropy)());
@@ -487,22 +487,22 @@ impl Writer {
         if self.key.disk_key.newest() == 0 {
             return Ok(());
         }
-        for free in self.free.drain(..) {
-            self.folder.remove(&free).map_err(|source| fault("removing", &free, source))?;
+        for spare_name in self.free.drain(..) {
+            self.folder.remove(&spare_name).map_err(|source| fault("removing", &spare_name, source))?;
         }
         self.folder.flush().map_err(|source| fault("flushing", "log", source))
     }
 
     /// Returns a file for the next segment: a recycled segment, a pre-zeroed file, or a new file.
     fn draft(&mut self, number: u64) -> Result<String, Fault> {
-        if let Some(free) = self.free.pop_front() {
+        if let Some(spare_name) = self.free.pop_front() {
             // Extend the file to full size, since it may be incomplete or use a smaller segment
             // size.
             let end = self.options.segment_bytes.saturating_sub(as_u64(BATCH_ALIGN));
-            let file = self.folder.open(&free).map_err(|source| fault("opening", &free, source))?;
+            let file = self.folder.open(&spare_name).map_err(|source| fault("opening", &spare_name, source))?;
             let written = file.write_at(end, &[0; BATCH_ALIGN]);
-            written.map_err(|source| fault("zeroing", &free, source))?;
-            return Ok(free);
+            written.map_err(|source| fault("zeroing", &spare_name, source))?;
+            return Ok(spare_name);
         }
         match self.spare.take().map(JoinHandle::join) {
             Some(Ok(zeroed)) => zeroed,
@@ -518,10 +518,10 @@ impl Writer {
             return;
         }
         let number = self.segments.back().map_or(0, |(number, _)| *number) + 1;
-        let folder = Arc::clone(&self.folder);
+        let dir = Arc::clone(&self.folder);
         let bytes = self.options.segment_bytes;
         let pace = Pace::new(ZERO_BYTES_PER_SECOND);
-        let zero = move || zeroed(folder.as_ref(), number, bytes, Some(pace));
+        let zero = move || zeroed(dir.as_ref(), number, bytes, Some(pace));
         // If the thread cannot start, the next segment is zeroed on demand, which is only slower.
         self.spare = std::thread::Builder::new().name("log-spare".into()).spawn(zero).ok();
     }
@@ -546,13 +546,13 @@ impl Writer {
             // Do not reuse a segment that uses an older disk key or dates from an earlier run. In
             // the second case, its unused space was freed and would have to be allocated again on
             // each flush.
-            let usable = (self.key.disk_key.newest(), self.options.segment_bytes);
-            let is_usable = self.index.kind(number) == Some(usable);
+            let current_kind = (self.key.disk_key.newest(), self.options.segment_bytes);
+            let is_usable = self.index.kind(number) == Some(current_kind);
             self.index.release(number);
             let released = if self.free.len() < FREE_MAX && is_usable {
-                let free = format!("{SPARE}{number:016x}");
-                let renamed = self.folder.rename(&name, &free);
-                self.free.push_back(free);
+                let spare_name = format!("{SPARE}{number:016x}");
+                let renamed = self.folder.rename(&name, &spare_name);
+                self.free.push_back(spare_name);
                 renamed
             } else {
                 self.folder.remove(&name)
@@ -569,23 +569,23 @@ impl Writer {
 /// The `.new` suffix avoids a name conflict with a recycled segment of the same number. In the
 /// background, `pace` is set and each chunk is flushed separately to avoid delaying the log.
 fn zeroed(
-    folder: &dyn Folder,
+    dir: &dyn Folder,
     number: u64,
     bytes: u64,
     mut pace: Option<Pace>,
 ) -> Result<String, Fault> {
     let name = format!("{SPARE}{number:016x}.new");
-    let file = folder.create(&name).map_err(|source| fault("creating", &name, source))?;
+    let file = dir.create(&name).map_err(|source| fault("creating", &name, source))?;
     let zeros = vec![0; ZERO_CHUNK];
     let mut offset = 0;
     while offset < bytes {
-        let part = usize::try_from(bytes - offset).map_or(ZERO_CHUNK, |rest| rest.min(ZERO_CHUNK));
-        let written = file.write_at(offset, &zeros[..part]);
+        let length = usize::try_from(bytes - offset).map_or(ZERO_CHUNK, |rest| rest.min(ZERO_CHUNK));
+        let written = file.write_at(offset, &zeros[..length]);
         written.map_err(|source| fault("zeroing", &name, source))?;
-        offset += as_u64(part);
+        offset += as_u64(length);
         if let Some(pace) = &mut pace {
             file.flush().map_err(|source| fault("zeroing", &name, source))?;
-            pace.wait_for(as_u64(part));
+            pace.wait_for(as_u64(length));
         }
     }
     Ok(name)

@@ -71,9 +71,9 @@ impl RequestList {
     pub(super) async fn load(cluster: &Cluster, after: String) -> Result<Self, ConsoleError> {
         let request = v1::ListAccessRequest { limit: PAGE_SIZE, after };
         let mut page = call!(cluster, RequestsClient::list(request)).await?;
-        page.requests.sort_by_key(|one| Reverse(one.until));
-        let rows = page.requests.into_iter().map(|one| RequestRow::new(one, cluster.now()));
-        let (open, closed) = rows.partition(|one| one.is_open);
+        page.requests.sort_by_key(|request| Reverse(request.until));
+        let rows = page.requests.into_iter().map(|request| RequestRow::new(request, cluster.now()));
+        let (open, closed) = rows.partition(|row| row.is_open);
         Ok(Self { open, closed, next: page.next })
     }
 }
@@ -108,21 +108,21 @@ pub(super) async fn review(
 ) -> Result<Page, ConsoleError> {
     let caller = call!(cluster, AccessClient::who_am_i(v1::WhoAmIRequest {}));
     let (request, caller) = try_join(find(&cluster, &id), caller).await?;
-    let right = v1::CanIRequest {
+    let permission = v1::CanIRequest {
         verb: "write".to_owned(),
         kind: "access".to_owned(),
         name: request.binding.names.clone(),
         subject: String::new(),
     };
-    let may_decide = call!(cluster, AccessClient::can_i(right)).await?.allowed;
-    let is_own = caller.identity == request.binding.subject;
+    let may_decide = call!(cluster, AccessClient::can_i(permission)).await?.allowed;
+    let is_requester = caller.identity == request.binding.subject;
     let grant = (caller.is_root || caller.identity.is_empty()).then(|| {
         let v1::Binding { subject, role, names, .. } = &request.binding;
         let subject = quoted(subject);
         let names = quoted(names);
         format!("coffer access grant {subject} {role} {names} --for {}", request.duration)
     });
-    Ok(Page::new(Section::Access, "Request", &ReviewPage { request, is_own, may_decide, grant }))
+    Ok(Page::new(Section::Access, "Request", &ReviewPage { request, is_own: is_requester, may_decide, grant }))
 }
 
 pub(super) async fn approve(
@@ -151,7 +151,7 @@ async fn show_decision(
     error: Option<ConsoleError>,
 ) -> Result<Redirect, ConsoleError> {
     if let Some(error) = error
-        && !find(cluster, id).await.is_ok_and(|one| one.message.status == status)
+        && !find(cluster, id).await.is_ok_and(|row| row.message.status == status)
     {
         return Err(error);
     }
@@ -162,8 +162,8 @@ async fn find(cluster: &Cluster, id: &str) -> Result<RequestRow, ConsoleError> {
     let mut after = String::new();
     loop {
         let RequestList { open, closed, next } = RequestList::load(cluster, after).await?;
-        if let Some(found) = open.into_iter().chain(closed).find(|one| one.message.id == id) {
-            return Ok(found);
+        if let Some(row) = open.into_iter().chain(closed).find(|row| row.message.id == id) {
+            return Ok(row);
         }
         if next.is_empty() || next.as_str() > id {
             let text = "This request has expired, or you cannot access it. Requests last one hour.";

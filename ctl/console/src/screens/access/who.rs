@@ -60,9 +60,9 @@ impl HtmlSafe for Readers {}
 
 impl Readers {
     pub(crate) async fn load(cluster: &Cluster, kind: &str, name: &str) -> Self {
-        let right = Permission { kind: kind.into(), name: name.into(), ..Permission::default() };
-        let found = right.holders(cluster, READERS_SHOWN).await;
-        Self { now: cluster.now(), link: url("who", &[("kind", kind), ("name", name)]), found }
+        let permission = Permission { kind: kind.into(), name: name.into(), ..Permission::default() };
+        let holders = permission.holders(cluster, READERS_SHOWN).await;
+        Self { now: cluster.now(), link: url("who", &[("kind", kind), ("name", name)]), found: holders }
     }
 }
 
@@ -76,10 +76,10 @@ struct WhoPage {
 
 pub(super) async fn search(
     State(cluster): State<Cluster>,
-    Query(right): Query<Permission>,
+    Query(permission): Query<Permission>,
 ) -> Page {
-    let found = right.holders(&cluster, HOLDERS_SHOWN).await;
-    let status = found.as_ref().err().map(|error| error.status).unwrap_or_default();
-    let page = WhoPage { now: cluster.now(), right, found };
+    let holders = permission.holders(&cluster, HOLDERS_SHOWN).await;
+    let status = holders.as_ref().err().map(|error| error.status).unwrap_or_default();
+    let page = WhoPage { now: cluster.now(), right: permission, found: holders };
     Page::new(Section::Access, "Who can", &page).with_status(status)
 }

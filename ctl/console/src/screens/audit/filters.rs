@@ -92,7 +92,7 @@ impl Filters {
 }
 
 fn split(list: &str) -> Vec<String> {
-    list.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
+    list.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
 fn parse_time(text: &str, now: i64) -> Result<Option<i64>, ConsoleError> {
@@ -100,9 +100,9 @@ fn parse_time(text: &str, now: i64) -> Result<Option<i64>, ConsoleError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let ago = |secs| now.checked_sub(i64::try_from(secs).ok()?.checked_mul(NS_PER_SEC)?);
-    let exact = || i64::try_from(Timestamp::parse(&text)?.nanos()).ok();
-    parse_duration_secs(&text).and_then(ago).or_else(exact).map(Some).ok_or_else(|| {
+    let time_ago = |secs| now.checked_sub(i64::try_from(secs).ok()?.checked_mul(NS_PER_SEC)?);
+    let parse_exact = || i64::try_from(Timestamp::parse(&text)?.nanos()).ok();
+    parse_duration_secs(&text).and_then(time_ago).or_else(parse_exact).map(Some).ok_or_else(|| {
         ConsoleError::invalid("Enter a time such as 30m, 7d, 2026-01-02 or 2026-01-02T15:04:05Z.")
     })
 }
@@ -113,18 +113,18 @@ mod tests {
 
     #[test]
     fn paging_shows_simultaneous_records_exactly_once() {
-        let record = |(at, number)| v1::AuditRecord { number, at, ..v1::AuditRecord::default() };
-        let all: Vec<_> = [9, 5, 5, 5, 5, 2, 1].into_iter().zip(0..).map(record).collect();
+        let to_record = |(time, number)| v1::AuditRecord { number, at: time, ..v1::AuditRecord::default() };
+        let records: Vec<_> = [9, 5, 5, 5, 5, 2, 1].into_iter().zip(0..).map(to_record).collect();
         let mut next = Some("audit?".to_owned());
-        let mut shown = Vec::new();
+        let mut paged_rows = Vec::new();
         while let Some(address) = next {
             let filters: Filters =
                 serde_urlencoded::from_str(address.trim_start_matches("audit?")).unwrap();
-            let mut rows = all.clone();
-            rows.retain(|one| filters.before.is_none_or(|before| one.at <= before));
+            let mut rows = records.clone();
+            rows.retain(|row| filters.before.is_none_or(|before| row.at <= before));
             next = filters.cut_page(&mut rows, 2);
-            shown.append(&mut rows);
+            paged_rows.append(&mut rows);
         }
-        assert!(shown == all);
+        assert!(paged_rows == records);
     }
 }

@@ -25,7 +25,7 @@ impl HtmlSafe for Tags {}
 
 impl Tags {
     pub(super) fn new(labels: &BTreeMap<String, String>) -> Self {
-        let tag = |(key, value): (&String, &String)| {
+        let to_tag = |(key, value): (&String, &String)| {
             let mut text = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
             if text.len() > TAG_BYTES_MAX {
                 text.replace_range(text.floor_char_boundary(TAG_BYTES_MAX).., "\u{2026}");
@@ -34,7 +34,7 @@ impl Tags {
         };
         let rest = labels.len().saturating_sub(TAGS_MAX);
         let rest = (rest > 0).then(|| format!("+{rest} more"));
-        Self { tags: labels.iter().take(TAGS_MAX).map(tag).chain(rest).collect() }
+        Self { tags: labels.iter().take(TAGS_MAX).map(to_tag).chain(rest).collect() }
     }
 }
 
@@ -68,7 +68,7 @@ impl Due {
     pub(super) fn expiry(expiry: v1::Expiry, now: i64) -> Option<Self> {
         let badge = match expiry.expires_at {
             0 => return None,
-            at if at <= now => Some(Tone::Bad.badge("Expired")),
+            expires_at if expires_at <= now => Some(Tone::Bad.badge("Expired")),
             _ => (expiry.warn_at <= now).then(|| Tone::Warn.badge("Soon")),
         };
         Some(Self { badge, at: Some(Moment::new(now, expiry.expires_at)) })

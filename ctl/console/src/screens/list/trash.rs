@@ -54,8 +54,8 @@ pub(super) async fn undelete(
     // After a double click, the secret has already left the trash.
     if error.as_ref().is_none_or(|error| error.status == StatusCode::NOT_FOUND) {
         let request = v1::InspectSecretRequest { reference: id };
-        let found = call!(cluster, SecretsClient::inspect(request)).await;
-        if let Some(secret) = found.ok().and_then(|found| found.value) {
+        let response = call!(cluster, SecretsClient::inspect(request)).await;
+        if let Some(secret) = response.ok().and_then(|response| response.value) {
             return Ok(
                 Redirect::to(&url("secret", &[("name", &secret.spec().name)])).into_response()
             );
@@ -73,16 +73,16 @@ async fn render(
     error: Option<ConsoleError>,
 ) -> Result<Page, ConsoleError> {
     let request = v1::ListSecretsRequest { folder: None, ..selection.request() };
-    let listed = call!(cluster, SecretsClient::list_deleted(request)).await?;
+    let listing = call!(cluster, SecretsClient::list_deleted(request)).await?;
     let now = cluster.now();
-    let row = |secret: v1::DeletedSecret| Row {
+    let to_row = |secret: v1::DeletedSecret| Row {
         tags: Tags::new(&secret.labels),
         deleted: Moment::new(now, secret.deleted_at),
         purged: Moment::new(now, secret.expires_at),
         secret,
     };
     let status = error.as_ref().map_or(StatusCode::OK, |error| error.status);
-    let rows = listed.secrets.into_iter().map(row).collect();
-    let trash = Trash { pager: selection.pager("deleted", &listed.next), selection, rows, error };
+    let rows = listing.secrets.into_iter().map(to_row).collect();
+    let trash = Trash { pager: selection.pager("deleted", &listing.next), selection, rows, error };
     Ok(Page::new(Section::Secrets, "Trash", &trash).with_status(status))
 }

@@ -76,9 +76,9 @@ pub(super) async fn submit(
 }
 
 async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleError> {
-    if let Some(shown) = form.current {
+    if let Some(expected) = form.current {
         let current = form.target.inspect(cluster).await?.current;
-        if ![shown, form.version].contains(&current) {
+        if ![expected, form.version].contains(&current) {
             let text = format!("Version {current} became current after you opened this form.");
             return Err(Status::aborted(text).into());
         }
@@ -131,8 +131,8 @@ async fn page(
     let number = form.version;
     let target = Target::of(form.target.kind, &value);
     let canary = running_canary(&value);
-    let missing = || Status::not_found(format!("{} has no version {number}.", target.name));
-    let version = find_version(&value, number).ok_or_else(missing)?;
+    let not_found = || Status::not_found(format!("{} has no version {number}.", target.name));
+    let version = find_version(&value, number).ok_or_else(not_found)?;
     let (intent, title) = if has_label(version, DELETED) {
         (Intent::Undelete, format!("Undelete version {number}"))
     } else if requested == Intent::View || number == value.current && canary.is_none() {
@@ -144,7 +144,7 @@ async fn page(
     } else {
         (Intent::Activate, format!("Activate version {number}"))
     };
-    let failed = value.canary.as_ref().filter(|one| one.version == number && one.state == "failed");
+    let failed_canary = value.canary.as_ref().filter(|canary| canary.version == number && canary.state == "failed");
     let body = VersionPage {
         target,
         title,
@@ -154,7 +154,7 @@ async fn page(
         created: Moment::new(cluster.now(), version.created_at),
         canary,
         can_start_canary: canary.is_none() && has_label(version, "pending"),
-        failure: failed.map(|canary| canary.reason.as_str()),
+        failure: failed_canary.map(|canary| canary.reason.as_str()),
         error,
     };
     Ok(form.target.kind.page(&format!("{} of {}", body.title, body.target.name), &body))

@@ -138,8 +138,8 @@ impl<'a> LiveParts<'a> {
 }
 
 impl Facts<'_> {
-    fn moment(&self, at: impl Borrow<i64>) -> Moment {
-        Moment::new(self.now, *at.borrow())
+    fn moment(&self, time: impl Borrow<i64>) -> Moment {
+        Moment::new(self.now, *time.borrow())
     }
 
     /// Returns the details that need no markup, leaving out those that are not set.
@@ -149,14 +149,14 @@ impl Facts<'_> {
         let period = |secs: u32| (secs > 0).then(|| format_duration(secs.into()));
         let settings = [
             ("Maximum age", period(self.expiry.max_age_secs)),
-            ("Format", current.filter(|one| one.is_object).map(|_| "JSON fields".to_owned())),
-            ("Size", current.filter(|one| one.size > 0).map(|one| count(one.size, "byte"))),
+            ("Format", current.filter(|version| version.is_object).map(|_| "JSON fields".to_owned())),
+            ("Size", current.filter(|version| version.size > 0).map(|version| count(version.size, "byte"))),
             ("Template", Some(spec.template_driver.clone())),
             ("Driver", Some(spec.driver.clone())),
             ("Fetched every", period(spec.driver_refresh)),
         ];
-        let set = settings.into_iter().filter_map(|(term, text)| Some((term, text?)));
-        set.filter(|(_, text)| !text.is_empty()).collect()
+        let present = settings.into_iter().filter_map(|(term, text)| Some((term, text?)));
+        present.filter(|(_, text)| !text.is_empty()).collect()
     }
 }
 
@@ -189,9 +189,9 @@ fn badge(label: &str) -> Badge {
 fn holders(value: &v1::Value, number: u32) -> String {
     let holders = value.holders.iter().filter(|holder| holder.version == number);
     let names: BTreeSet<_> = holders.map(|holder| holder.service.as_str()).collect();
-    let named = names.iter().copied().take(HOLDERS_NAMED_MAX).collect::<Vec<_>>().join(", ");
+    let name_list = names.iter().copied().take(HOLDERS_NAMED_MAX).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(HOLDERS_NAMED_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => name_list,
+        omitted => format!("{name_list} and {omitted} more"),
     }
 }

@@ -49,7 +49,7 @@ struct RevealedText {
 
 impl RevealedText {
     fn new(field: String, bytes: &[u8]) -> Self {
-        let is_binary = |one: char| one.is_control() && !matches!(one, '\t' | '\n' | '\r');
+        let is_binary = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
         match str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary)) {
             Some(text) => Self { field, text: text.to_owned(), is_base64: false },
             None => Self { field, text: BASE64.encode(bytes), is_base64: true },
@@ -62,18 +62,18 @@ pub(super) async fn submit(
     Form(form): Form<RevealForm>,
 ) -> Result<Response, ConsoleError> {
     let kind = form.target.kind;
-    let read = match kind {
+    let revealed = match kind {
         Kind::Secret => read_secret(&cluster, &form).await?,
         Kind::Config => read_config(&cluster, &form).await?,
     };
-    let fields = (read.is_object && !form.whole).then(|| fields::split(&read.value).ok());
-    let entry = |(name, value): (_, Plaintext)| RevealedText::new(name, value.expose());
+    let fields = (revealed.is_object && !form.whole).then(|| fields::split(&revealed.value).ok());
+    let to_entry = |(name, value): (_, Plaintext)| RevealedText::new(name, value.expose());
     let entries = match fields.flatten().filter(|fields| !fields.is_empty()) {
-        Some(fields) => fields.into_iter().map(entry).collect(),
-        None => vec![RevealedText::new(String::new(), &read.value)],
+        Some(fields) => fields.into_iter().map(to_entry).collect(),
+        None => vec![RevealedText::new(String::new(), &revealed.value)],
     };
     let body =
-        RevealPage { target: Target { kind, name: read.name }, number: read.number, entries };
+        RevealPage { target: Target { kind, name: revealed.name }, number: revealed.number, entries };
     // Without the script, the browser shows this page, and leaves it when the time is up.
     let refresh = format!("{SHOWN_SECS}; url={}", body.target.home());
     Ok(([(REFRESH, refresh)], kind.page(&body.target.name, &body)).into_response())
@@ -96,8 +96,8 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
     // The cluster leaves the data out instead of refusing the call.
     if value.data.is_empty() {
         let is_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
-        let lead = if is_key { "This key is empty, or you" } else { "You" };
-        let text = format!("{lead} need the 'read' permission on config {name} to see its value.");
+        let subject = if is_key { "This key is empty, or you" } else { "You" };
+        let text = format!("{subject} need the 'read' permission on config {name} to see its value.");
         return Err(Status::permission_denied(text).into());
     }
     Ok(v1::PlainValue {

@@ -54,8 +54,8 @@ impl Kind {
 }
 
 impl fmt::Display for Kind {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.word())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
     }
 }
 
@@ -116,7 +116,7 @@ pub(super) fn find_version(value: &v1::Value, number: u32) -> Option<&v1::Versio
 }
 
 pub(super) fn has_label(version: &v1::Version, label: &str) -> bool {
-    version.labels.iter().any(|one| one == label)
+    version.labels.iter().any(|candidate| candidate == label)
 }
 
 /// Returns the version that a canary is testing now.

@@ -68,8 +68,8 @@ pub(super) async fn feed(
     let changes = Box::pin(cluster.call(|channel| watch(channel, name))).await?;
     let clock = cluster.clone();
     // The manager may send faster than the page is updated, so skip to the newest message.
-    let newest = changes.ready_chunks(BACKLOG_MAX).flat_map(|mut all| stream::iter(all.pop()));
-    let fragments = newest.map(move |next| Ok(ServicePage::new(next?, clock.now()).to_string()));
+    let newest = changes.ready_chunks(BACKLOG_MAX).flat_map(|mut batch| stream::iter(batch.pop()));
+    let fragments = newest.map(move |message| Ok(ServicePage::new(message?, clock.now()).to_string()));
     Ok(live::respond(&cluster, fragments))
 }
 
@@ -90,7 +90,7 @@ impl ServicePage {
         tasks.sort_by_key(|task| (task.error.is_empty(), has_ended(task)));
         tasks.truncate(ROWS_MAX);
         tasks.sort_by_key(|task| (has_ended(task), task.slot, Reverse(task.created_at)));
-        let row = |task: v1::Task| TaskRow {
+        let to_row = |task: v1::Task| TaskRow {
             state: state(&task),
             since: Moment::new(now, task.status_at),
             task,
@@ -99,7 +99,7 @@ impl ServicePage {
             kind: if volume.is_some() { VOLUMES } else { SERVICES },
             problems: problems(&service, volume.as_ref()),
             summary: Summary::new(service, now),
-            tasks: tasks.into_iter().map(row).collect(),
+            tasks: tasks.into_iter().map(to_row).collect(),
             task_count,
             volume,
         }
@@ -139,15 +139,15 @@ fn problems(
     service: &v1::Service,
     volume: Option<&v1::VolumeStatus>,
 ) -> Vec<(&'static str, Vec<String>)> {
-    let mut all = vec![("A task cannot be placed", vec![service.obstacle.clone()])];
+    let mut problems = vec![("A task cannot be placed", vec![service.obstacle.clone()])];
     let paused = service.update.iter().filter(|update| update.progress == UPDATE_PAUSED);
-    all.extend(paused.map(|update| ("The update is paused", vec![update.message.clone()])));
+    problems.extend(paused.map(|update| ("The update is paused", vec![update.message.clone()])));
     if let Some(volume) = volume {
-        all.push(("Restarts have stopped", vec![volume.restart_failure.clone()]));
-        all.push(("This information may be incomplete", examples(&volume.blind_spots)));
+        problems.push(("Restarts have stopped", vec![volume.restart_failure.clone()]));
+        problems.push(("This information may be incomplete", examples(&volume.blind_spots)));
     }
-    all.retain(|(_, lines)| lines.iter().any(|line| !line.is_empty()));
-    all
+    problems.retain(|(_, lines)| lines.iter().any(|line| !line.is_empty()));
+    problems
 }
 
 fn state(task: &v1::Task) -> Badge {

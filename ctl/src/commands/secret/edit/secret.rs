@@ -23,8 +23,8 @@ const MEMORY_FILE_SYSTEMS: [i128; 2] = [0x0102_1994, 0x8584_58f6];
 /// Edits a secret and prints its new version number.
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     require_linux(LinuxOnly::SecretEdit)?;
-    let places = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
-    let memory: PathBuf = first_in_memory(places).ok_or(EditError::NoMemory)?;
+    let dirs = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
+    let memory_dir: PathBuf = first_in_memory(dirs).ok_or(EditError::NoMemory)?;
     let mut before = Client::connect(host).await?.read_secret(reference).await?;
     if before.is_object {
         before.value = fields::pretty(before.value.expose())?.into();
@@ -33,7 +33,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
     // the temporary file behind.
     Signals::listen().map_err(Failure::startup)?;
-    let draft = Draft::create(&memory, before.name.last_segment(), before.value.expose())?;
+    let draft = Draft::create(&memory_dir, before.name.last_segment(), before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;
     drop(draft);
@@ -53,8 +53,8 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
 
 /// Keeps the editor's swap files and history off the disk where possible. By default, Vim writes
 /// deleted lines to `~/.viminfo`.
-pub(super) fn confine_editor_files(folder: &Path, editor: &str, command: &mut Command) {
-    command.env("TMPDIR", folder).env("XDG_STATE_HOME", folder);
+pub(super) fn confine_editor_files(dir: &Path, editor: &str, command: &mut Command) {
+    command.env("TMPDIR", dir).env("XDG_STATE_HOME", dir);
     if is_vim(editor) {
         command.args([
             "-n",
@@ -72,19 +72,19 @@ pub(super) fn confine_editor_files(folder: &Path, editor: &str, command: &mut Co
 fn is_vim(editor: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let program = editor.split_whitespace().next().unwrap_or_default();
-    let real =
-        std::env::split_paths(&path).find_map(|folder| folder.join(program).canonicalize().ok());
-    let name = real.as_deref().and_then(Path::file_stem);
+    let resolved =
+        std::env::split_paths(&path).find_map(|dir| dir.join(program).canonicalize().ok());
+    let name = resolved.as_deref().and_then(Path::file_stem);
     name.is_some_and(|name| name == "vim" || name == "nvim")
 }
 
-fn first_in_memory(places: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
-    let is_memory = |place: &Path| {
+fn first_in_memory(dirs: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
+    let is_memory = |dir: &Path| {
         // The type of `f_type` differs between systems.
-        let kind = rustix::fs::statfs(place).map(|found| i128::from(found.f_type));
+        let kind = rustix::fs::statfs(dir).map(|stats| i128::from(stats.f_type));
         kind.is_ok_and(|kind| MEMORY_FILE_SYSTEMS.contains(&kind))
     };
-    places.into_iter().find(|place| is_memory(place))
+    dirs.into_iter().find(|dir| is_memory(dir))
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn only_memory_file_systems_are_used() {
-        let places = ["/nowhere", "/proc", MEMORY].map(PathBuf::from);
-        assert_eq!(first_in_memory(places), Some(MEMORY.into()));
+        let dirs = ["/nowhere", "/proc", MEMORY].map(PathBuf::from);
+        assert_eq!(first_in_memory(dirs), Some(MEMORY.into()));
     }
 }

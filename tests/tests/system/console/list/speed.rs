@@ -42,20 +42,20 @@ fn every_page_loads_with_many_secrets() {
     let ann = Person::new("ann").invited(&node, "");
     populate(&node, count.unwrap_or(BATCH));
     ann.coffer("access request reader bank-* --for 1h --reason incident").succeeded();
-    let mut failed = Vec::new();
-    for (who, console) in
+    let mut failures = Vec::new();
+    for (user, console) in
         [("root", Console::start(&node)), ("tenant", Console::run(ann.coffer_command("console")))]
     {
-        for (path, status, took) in crawl(&console, if count.is_some() { 5 } else { 1 }) {
-            let line = format!("{:>5} ms  {status}  {who:<6}  {path}", took.as_millis());
+        for (path, status, elapsed) in crawl(&console, if count.is_some() { 5 } else { 1 }) {
+            let line = format!("{:>5} ms  {status}  {user:<6}  {path}", elapsed.as_millis());
             println!("{line}");
             let expected = if path == UNKNOWN_OBJECT { 404 } else { 200 };
-            let is_loaded = status == expected || status == 403 && who == "tenant";
-            let is_slow = count.is_some() && took > LOAD_TIME_MAX;
-            failed.extend((!is_loaded || is_slow).then_some(line));
+            let is_loaded = status == expected || status == 403 && user == "tenant";
+            let is_slow = count.is_some() && elapsed > LOAD_TIME_MAX;
+            failures.extend((!is_loaded || is_slow).then_some(line));
         }
     }
-    assert!(failed.is_empty(), "failed, or slower than {LOAD_TIME_MAX:?}: {failed:#?}");
+    assert!(failures.is_empty(), "failed, or slower than {LOAD_TIME_MAX:?}: {failures:#?}");
 }
 
 /// Creates one object of each kind, then `count` secrets and as many audit records. The tenant's
@@ -74,42 +74,42 @@ fn populate(node: &Node, count: usize) {
     }
     node.coffer_reading(&["config", "create", "shop-site", "-"], b"x").succeeded();
     node.service("shop-web", &["shop-db"], "exec sleep 3600");
-    let name = |at: usize| match at % 3 {
-        0 => format!("shop-{at}"),
-        1 => format!("prod/flat/api-key-{at}"),
-        _ => format!("prod/apps/app-{at}/db-password"),
+    let name = |index: usize| match index % 3 {
+        0 => format!("shop-{index}"),
+        1 => format!("prod/flat/api-key-{index}"),
+        _ => format!("prod/apps/app-{index}/db-password"),
     };
     for first in (0..count).step_by(BATCH) {
         fill(node, (first..count).take(BATCH).map(name));
     }
     let wire = Wire::of(node);
-    for at in 0..count {
-        wire.call("/coffer.v1.Secrets/Inspect", field(1, name(at).as_bytes())).unwrap();
+    for index in 0..count {
+        wire.call("/coffer.v1.Secrets/Inspect", field(1, name(index).as_bytes())).unwrap();
     }
 }
 
 /// Follows one link for each combination of path and parameter names. Returns each page's address,
 /// status and slowest load.
 fn crawl(console: &Console, loads: usize) -> Vec<(String, u16, Duration)> {
-    let mut open = VecDeque::from(FIRST_PAGES.map(String::from));
+    let mut queue = VecDeque::from(FIRST_PAGES.map(String::from));
     let mut seen = BTreeSet::new();
     let mut results = Vec::new();
-    while let Some(path) = open.pop_front() {
+    while let Some(path) = queue.pop_front() {
         let load = |_| {
             let start = Instant::now();
             (console.get(&path), start.elapsed())
         };
-        let (page, took) = (0..loads).map(load).max_by_key(|(_, took)| *took).unwrap();
+        let (page, elapsed) = (0..loads).map(load).max_by_key(|(_, elapsed)| *elapsed).unwrap();
         assert!(page.body.len() <= PAGE_BYTES_MAX, "{path} has {} bytes", page.body.len());
         assert!(!page.body.contains("Cluster unavailable"), "{path}: {}", page.text());
         for link in attributes(&page.body, " href=") {
             let link = link.split('#').next().unwrap();
             let shape: String = link.split('&').filter_map(|pair| pair.split('=').next()).collect();
             if !link.is_empty() && seen.insert(shape) {
-                open.push_back(link.to_owned());
+                queue.push_back(link.to_owned());
             }
         }
-        results.push((path, page.status, took));
+        results.push((path, page.status, elapsed));
     }
     results
 }

@@ -62,13 +62,13 @@ impl<'a> Worker<'a> {
     }
 
     fn report_tasks(&self, tasks: &[v1::Task], version: u32) {
-        let held =
+        let held_version =
             swarmkit::HeldVersion { object: self.secret.clone(), version, is_standby: false };
         let state = v1::TaskState::Running.into();
         let update = |task: &v1::Task| swarmkit::TaskStatusUpdate {
             task_id: task.id.clone(),
             status: Some(swarmkit::TaskStatus { state, ..Default::default() }),
-            coffer_held: vec![held.clone()],
+            coffer_held: vec![held_version.clone()],
             coffer_seen: 0,
         };
         for batch in tasks.chunks(BATCH) {
@@ -103,16 +103,16 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     for page in [PAGE, "service?name=web"] {
         let start = Instant::now();
         let status = console.get(page).status;
-        let took = start.elapsed();
-        println!("{page} loaded in {took:?}");
-        assert!(status == 200 && (cfg!(debug_assertions) || took < LOAD_TIME_MAX), "{status}");
+        let elapsed = start.elapsed();
+        println!("{page} loaded in {elapsed:?}");
+        assert!(status == 200 && (cfg!(debug_assertions) || elapsed < LOAD_TIME_MAX), "{status}");
     }
-    let mut live = console.stream(FEED);
-    live.wait_for("and 997 more: the new version has not reached it yet");
+    let mut stream = console.stream(FEED);
+    stream.wait_for("and 997 more: the new version has not reached it yet");
     for (batch, reached) in tasks.chunks(BATCH).zip(["250", "500", "750", "1,000"]) {
         let start = Instant::now();
         worker.report_tasks(batch, 2);
-        let panel = live.wait_for(&format!("{reached} of 1,000 tasks have version 2"));
+        let panel = stream.wait_for(&format!("{reached} of 1,000 tasks have version 2"));
         println!("{} bytes arrived after {:?}", panel.len(), start.elapsed());
         assert!(cfg!(debug_assertions) || start.elapsed() < Duration::from_secs(2));
         assert_eq!(panel.matches("title=\"web.").count(), TASKS);
@@ -125,7 +125,7 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     });
     worker.report_unit("shop", 1);
     let panel =
-        live.wait_for("unit <b>.service on host-2: it keeps this version until you restart");
+        stream.wait_for("unit <b>.service on host-2: it keeps this version until you restart");
     assert!(panel.contains("1,001 of 1,002 holders") && !panel.contains("<b>"));
     wait_shown(&console, "service?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
 }

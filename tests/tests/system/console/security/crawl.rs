@@ -80,7 +80,7 @@ fn populate(node: &Node) {
     let label = format!("--label {MARKUP}={MARKUP}");
     let object = serde_json::json!({ MARKUP: VALUE }).to_string();
     for team in ["shop", FOREIGN] {
-        let out = node.scratch().path(team);
+        let dir = node.scratch().path(team);
         run(format!("secret create {label} --json {team}-app/login -"), &object);
         for line in [
             format!("secret create {label} --expires 1d {team}-db -"),
@@ -92,7 +92,7 @@ fn populate(node: &Node) {
             ),
             format!("volume create -d --secret shop-db {team}-files"),
             format!("cert profile create {team}-tls --dns .{team}.example"),
-            format!("cert issue -o {} --profile {team}-tls www.{team}.example", out.display()),
+            format!("cert issue -o {} --profile {team}-tls www.{team}.example", dir.display()),
         ] {
             run(line, VALUE);
         }
@@ -159,8 +159,8 @@ fn inject_into_parameters(console: &Console, pages: &BTreeMap<String, Response>)
     let mut seen = BTreeSet::new();
     for (link, page) in pages {
         let (path, query) = link.split_once('?').unwrap_or((link, ""));
-        let own = query.split('&').map(|pair| key(pair).to_owned());
-        for name in own.chain(attributes(&page.body, "name")) {
+        let param_names = query.split('&').map(|pair| key(pair).to_owned());
+        for name in param_names.chain(attributes(&page.body, "name")) {
             if seen.insert((path, name.clone())) {
                 let rest: Vec<_> = query.split('&').filter(|pair| key(pair) != name).collect();
                 let link = format!("{path}?{name}={ENCODED_MARKUP}&{}", rest.join("&"));
@@ -171,9 +171,9 @@ fn inject_into_parameters(console: &Console, pages: &BTreeMap<String, Response>)
 }
 
 fn assert_harmless(path: &str, response: &str, hidden: &[&str]) {
-    let start = &VALUE.as_bytes()[..12];
-    let base64 = BASE64_NOPAD.encode(start);
-    let hex = HEXLOWER.encode(start);
+    let prefix = &VALUE.as_bytes()[..12];
+    let base64 = BASE64_NOPAD.encode(prefix);
+    let hex = HEXLOWER.encode(prefix);
     for text in [VALUE, &base64, &hex, "<zq", "\"zq", "'zq", " style="].iter().chain(hidden) {
         let line = response.lines().find(|line| line.contains(text));
         assert_eq!(line, None, "{path} contains {text}");
@@ -181,8 +181,8 @@ fn assert_harmless(path: &str, response: &str, hidden: &[&str]) {
 }
 
 fn attributes(html: &str, name: &str) -> Vec<String> {
-    let start = format!(" {name}=\"");
-    html.split(&start).skip(1).map(|rest| unescape(rest.split('"').next().unwrap())).collect()
+    let prefix = format!(" {name}=\"");
+    html.split(&prefix).skip(1).map(|rest| unescape(rest.split('"').next().unwrap())).collect()
 }
 
 /// Removes the values of a link's parameters, unless it leads to the page of one object.

@@ -66,19 +66,19 @@ impl Clients {
             let service = fetch_json(&self.traefik_api, "/api/http/services/web@consulcatalog");
             service["loadBalancer"]["servers"].as_array().map(Vec::len) == Some(count)
         });
-        let mut seen = BTreeSet::new();
+        let mut bodies = BTreeSet::new();
         wait_until(&format!("{count} tasks respond with version {version}"), || {
             let body = try_http_get(&self.traefik, "/").map(|response| response.body);
-            seen.extend(body.filter(|body| body.ends_with(&format!("}} {version}\n"))));
-            seen.len() == count
+            bodies.extend(body.filter(|body| body.ends_with(&format!("}} {version}\n"))));
+            bodies.len() == count
         });
     }
 
     #[track_caller]
     fn wait_for_metric(&self, query: &str, value: &str) {
         wait_until(&format!("Prometheus reports {query} = {value}"), || {
-            let found = fetch_json(&self.prometheus, &format!("/api/v1/query?query={query}"));
-            found["data"]["result"][0]["value"][1] == value
+            let response = fetch_json(&self.prometheus, &format!("/api/v1/query?query={query}"));
+            response["data"]["result"][0]["value"][1] == value
         });
     }
 
@@ -92,7 +92,7 @@ impl Clients {
             drop(guard);
             load.join().unwrap()
         });
-        let statuses = responses.iter().map(|one| one.as_ref().map(|response| response.status));
+        let statuses = responses.iter().map(|response| response.as_ref().map(|response| response.status));
         let failed: Vec<_> = statuses.filter(|status| *status != Some(200)).collect();
         println!("{name}: {} of {} requests failed", failed.len(), responses.len());
         assert!(failed.is_empty() && !responses.is_empty(), "{name}: {failed:?}");
@@ -139,7 +139,7 @@ fn replace_leader(nodes: &[Node], daemons: &[Daemon]) {
 fn traefik_and_prometheus_follow_a_changing_service() {
     needs::programs(&["python3"]);
     let hosts = Hosts::for_test(3);
-    let nodes = [0, 1, 2].map(|at| Node::for_test().on_host(&hosts, at));
+    let nodes = [0, 1, 2].map(|index| Node::for_test().on_host(&hosts, index));
     let node = &nodes[1];
     let path = programs::install(node.scratch(), &["traefik", "prometheus"]);
     let daemons = cluster::form(&nodes);

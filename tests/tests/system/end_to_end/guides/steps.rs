@@ -40,7 +40,7 @@ impl GuideStep {
     /// Returns the step's script, if it has one.
     pub(crate) fn typed(&self) -> Option<&Script> {
         match self {
-            Self::Before(typed) | Self::Block { typed, .. } => Some(typed),
+            Self::Before(script) | Self::Block { typed: script, .. } => Some(script),
             Self::File { .. } | Self::NotRun { .. } | Self::Needs(_) => None,
         }
     }
@@ -55,25 +55,25 @@ impl GuideStep {
 /// Parses a guide.
 pub(crate) fn read(text: &str) -> Vec<GuideStep> {
     let mut steps = Vec::new();
-    let mut marks = Directives::default();
+    let mut directives = Directives::default();
     let mut lines = (1..).zip(text.lines());
-    while let Some((line, first)) = lines.next() {
-        let mut until = |end: &str| -> String {
+    while let Some((line, content)) = lines.next() {
+        let mut read_until = |end: &str| -> String {
             let rest = lines.by_ref().map(|(_, line)| line);
             rest.take_while(|line| line.trim() != end).map(|line| format!("{line}\n")).collect()
         };
-        if let Some(kind) = first.trim().strip_prefix("```") {
-            steps.extend(marks.block(kind, line, until("```")));
-        } else if let Some(comment) = first.strip_prefix("<!-- ") {
+        if let Some(kind) = content.trim().strip_prefix("```") {
+            steps.extend(directives.block(kind, line, read_until("```")));
+        } else if let Some(comment) = content.strip_prefix("<!-- ") {
             match comment.strip_suffix(" -->") {
-                Some(mark) => match mark.strip_prefix("needs: ") {
+                Some(directive) => match directive.strip_prefix("needs: ") {
                     Some(names) => steps.push(GuideStep::Needs(names.to_owned())),
-                    None => marks.add(mark),
+                    None => directives.add(directive),
                 },
                 None => {
-                    let text = until("-->");
-                    let typed = |host| Script { host, line, text: text.clone() };
-                    steps.extend(hosts(comment).into_iter().map(typed).map(GuideStep::Before));
+                    let text = read_until("-->");
+                    let script_for = |host| Script { host, line, text: text.clone() };
+                    steps.extend(hosts(comment).into_iter().map(script_for).map(GuideStep::Before));
                 }
             }
         }
@@ -82,36 +82,36 @@ pub(crate) fn read(text: &str) -> Vec<GuideStep> {
 }
 
 impl Directives {
-    fn add(&mut self, mark: &str) {
-        if let Some(why) = mark.strip_prefix("not run: ") {
-            self.not_run = Some(why.to_owned());
-        } else if mark.starts_with("not healthy: ") {
+    fn add(&mut self, directive: &str) {
+        if let Some(reason) = directive.strip_prefix("not run: ") {
+            self.not_run = Some(reason.to_owned());
+        } else if directive.starts_with("not healthy: ") {
             self.is_unhealthy = true;
         } else {
-            self.host = hosts(mark).first().copied();
+            self.host = hosts(directive).first().copied();
         }
     }
 
     fn block(&mut self, kind: &str, line: usize, text: String) -> Option<GuideStep> {
         if kind != "sh" {
             let name = text.lines().next()?.strip_prefix("# ")?.to_owned();
-            let is_file = [".yml", ".py", ".tf", ".hcl"].iter().any(|end| name.ends_with(end));
+            let is_file = [".yml", ".py", ".tf", ".hcl"].iter().any(|extension| name.ends_with(extension));
             return is_file.then_some(GuideStep::File { name, text });
         }
-        let Self { host, not_run, is_unhealthy: is_ill } = take(self);
-        let typed = Script { host: host.unwrap_or(1), line, text };
-        let block = GuideStep::Block { typed, is_healthy: !is_ill };
-        Some(not_run.map_or(block, |why| GuideStep::NotRun { line, why }))
+        let Self { host, not_run, is_unhealthy } = take(self);
+        let script = Script { host: host.unwrap_or(1), line, text };
+        let block = GuideStep::Block { typed: script, is_healthy: !is_unhealthy };
+        Some(not_run.map_or(block, |reason| GuideStep::NotRun { line, why: reason }))
     }
 }
 
 /// Parses the host numbers from a directive such as `on host-2 host-3`.
-fn hosts(mark: &str) -> Vec<usize> {
-    let names = mark.strip_prefix("on ").unwrap_or_default().split(' ');
+fn hosts(directive: &str) -> Vec<usize> {
+    let names = directive.strip_prefix("on ").unwrap_or_default().split(' ');
     let numbers = names.map(|name| name.strip_prefix("host-")?.parse::<usize>().ok());
     numbers.collect::<Option<_>>().unwrap_or_else(|| {
         panic!(
-            "expected 'on host-N', 'needs: NAMES', 'not run: WHY' or 'not healthy: WHY', not '{mark}'"
+            "expected 'on host-N', 'needs: NAMES', 'not run: WHY' or 'not healthy: WHY', not '{directive}'"
         )
     })
 }
@@ -121,13 +121,13 @@ fn guide_directives_are_parsed() {
     let guide = "<!-- on host-2 host-3\ncoffer a\n-->\n```sh\ncoffer b\n```\n```yaml\n# x.yml\na: 1\n```\n\
                  ```\nno shell\n```\n<!-- on host-2 -->\n<!-- not healthy: it is cut off -->\n```sh\ncoffer c\n```\n\
                  <!-- not run: it is the moon -->\n```sh\ncoffer d\n```\n<!-- needs: a b -->\n";
-    let typed = |host, line, text: &str| Script { host, line, text: text.to_owned() };
+    let script_for = |host, line, text: &str| Script { host, line, text: text.to_owned() };
     let expected = [
-        GuideStep::Before(typed(2, 1, "coffer a\n")),
-        GuideStep::Before(typed(3, 1, "coffer a\n")),
-        GuideStep::Block { typed: typed(1, 4, "coffer b\n"), is_healthy: true },
+        GuideStep::Before(script_for(2, 1, "coffer a\n")),
+        GuideStep::Before(script_for(3, 1, "coffer a\n")),
+        GuideStep::Block { typed: script_for(1, 4, "coffer b\n"), is_healthy: true },
         GuideStep::File { name: "x.yml".to_owned(), text: "# x.yml\na: 1\n".to_owned() },
-        GuideStep::Block { typed: typed(2, 16, "coffer c\n"), is_healthy: false },
+        GuideStep::Block { typed: script_for(2, 16, "coffer c\n"), is_healthy: false },
         GuideStep::NotRun { line: 20, why: "it is the moon".to_owned() },
         GuideStep::Needs("a b".to_owned()),
     ];

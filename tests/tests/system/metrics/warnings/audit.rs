@@ -36,11 +36,11 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Restarts all managers with their clocks `day` days ahead.
-fn go_to_day(all: &[WatchedNode<'_>], day: i64) {
-    all.iter().for_each(WatchedNode::kill);
-    all.iter().for_each(|one| faketime::step(one.node, day * 86_400));
-    all.iter().for_each(|one| one.restart(&[]));
-    end_hold(all[0].node);
+fn go_to_day(managers: &[WatchedNode<'_>], day: i64) {
+    managers.iter().for_each(WatchedNode::kill);
+    managers.iter().for_each(|manager| faketime::step(manager.node, day * 86_400));
+    managers.iter().for_each(|manager| manager.restart(&[]));
+    end_hold(managers[0].node);
 }
 
 /// Opens a stopped manager's audit log with its disk key.
@@ -53,18 +53,18 @@ fn open_audit(node: &Node, keep_secs: u64) -> Audit {
 
 /// Rewrites the change log as a valid chain that blames every removal on another user. Also rolls
 /// back the read log and deletes the log of other calls.
-fn tamper(node: &Node, older: &Path) {
+fn tamper(node: &Node, old_copy: &Path) {
     let span = Span { from: 0, is_backwards: false, limit: usize::MAX };
     let page = open_audit(node, 999 * DAY_SECS)
         .chain(Log::Changes)
         .unwrap()
         .page(&Filter::default(), span)
         .unwrap();
-    let folder = node.state_dir().join("cluster/audit");
-    fs::remove_dir_all(&folder).unwrap();
-    fs::remove_file(folder.with_extension("mark")).unwrap();
-    fs::create_dir(&folder).unwrap();
-    ["reads", "reads.mark"].iter().for_each(|name| copy(&older.join(name), &folder.join(name)));
+    let dir = node.state_dir().join("cluster/audit");
+    fs::remove_dir_all(&dir).unwrap();
+    fs::remove_file(dir.with_extension("mark")).unwrap();
+    fs::create_dir(&dir).unwrap();
+    ["reads", "reads.mark"].iter().for_each(|name| copy(&old_copy.join(name), &dir.join(name)));
     let forge = |mut record: Record| {
         record.actor.uid += 1_000 * u32::from(record.actor.call == Call::SecretsRemove.number());
         Record { index: record.index.max(1), ..record }
@@ -79,17 +79,17 @@ fn tamper(node: &Node, older: &Path) {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn audit_tampering_on_one_manager_is_detected_by_others() {
     let nodes = faketime::nodes::<3>();
-    let all = form(&nodes, &[]);
-    let [honest, other, taken] = &nodes;
+    let managers = form(&nodes, &[]);
+    let [honest, other, compromised] = &nodes;
     let cursor = honest.scratch().path("cursor");
-    let older = taken.scratch().path("older");
-    let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
+    let old_copy = compromised.scratch().path("older");
+    let follow_command = format!("audit --changes --node self --cursor-file {}", cursor.display());
     // Use long-lived certificates, so that none needs renewal during the test.
     coffer(honest, "cluster ca --rotate -q --cert-expiry 26280h").assert_ok();
-    coffer(honest, &follow).assert_ok();
+    coffer(honest, &follow_command).assert_ok();
     (0..3).for_each(|number| create(honest, &format!("first-{number}")));
     for day in [75, 200, 375] {
-        go_to_day(&all, day);
+        go_to_day(&managers, day);
         create(honest, &format!("day-{day}"));
         wait_until("the heads are published", || coffer(other, "audit checkpoint").code == Some(0));
     }
@@ -100,28 +100,28 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     });
     let verified = coffer(other, "audit verify").assert_ok();
     assert!(verified.contains("were dropped") && !verified.contains("CHAIN BROKEN"), "{verified}");
-    let late = coffer(honest, &follow);
+    let late_read = coffer(honest, &follow_command);
     assert!(
-        late.code == Some(1) && late.stderr.contains("dropped before they were read"),
-        "{late:?}"
+        late_read.code == Some(1) && late_read.stderr.contains("dropped before they were read"),
+        "{late_read:?}"
     );
-    coffer(honest, &follow).assert_ok();
+    coffer(honest, &follow_command).assert_ok();
 
-    copy(&taken.state_dir().join("cluster/audit"), &older);
-    coffer(taken, "cluster join-token -q manager").assert_ok();
-    coffer(taken, "secret rm day-75").assert_ok();
-    let wire = Wire::of(taken);
+    copy(&compromised.state_dir().join("cluster/audit"), &old_copy);
+    coffer(compromised, "cluster join-token -q manager").assert_ok();
+    coffer(compromised, "secret rm day-75").assert_ok();
+    let wire = Wire::of(compromised);
     (0..500).for_each(|_| drop(wire.call("/coffer.v1.Secrets/Remove", field(1, b"missing"))));
     let refused = coffer(honest, "audit --refused --call remove --format {{.Times}}").assert_ok();
     let times: Vec<u64> = refused.lines().map(|times| times.parse().unwrap()).collect();
     assert!(times.len() < 250 && times.iter().sum::<u64>() == 500, "{times:?}");
     let checkpoint = coffer(other, "audit checkpoint").assert_ok();
     other.coffer(&["audit", "verify", "--since", &checkpoint]).assert_ok();
-    all[2].end();
-    tamper(taken, &older);
-    all[2].restart(&[]);
+    managers[2].end();
+    tamper(compromised, &old_copy);
+    managers[2].restart(&[]);
 
-    wait_for_warning(LOSS, &[&all[0], &all[1], &all[2]]);
+    wait_for_warning(LOSS, &[&managers[0], &managers[1], &managers[2]]);
     let verified = honest.coffer(&[
         "audit",
         "verify",
@@ -132,29 +132,29 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     ]);
     let broken: Vec<_> =
         verified.stdout.lines().filter_map(|line| line.strip_suffix(" false")).collect();
-    assert_eq!((verified.code, broken), (Some(1), vec![id(taken).as_str(); 3]), "{verified:?}");
-    for (log, what) in
+    assert_eq!((verified.code, broken), (Some(1), vec![id(compromised).as_str(); 3]), "{verified:?}");
+    for (log, problem) in
         [("changes", "was rewritten"), ("reads", "was cut off"), ("calls", "was cut off")]
     {
         assert!(
-            verified.stderr.lines().any(|line| line.contains(log) && line.contains(what)),
+            verified.stderr.lines().any(|line| line.contains(log) && line.contains(problem)),
             "{verified:?}"
         );
     }
     // The forged record appears next to the real one, which is shown only once.
-    let shown = coffer(
+    let run = coffer(
         honest,
         "audit --since 365d --object day-75 --format {{.Call}},{{.UID}},{{.ObjectName}}",
     );
-    let mut shown: Vec<_> = shown.stdout.lines().filter(|line| !line.contains("Inspect")).collect();
-    shown.sort_unstable();
+    let mut lines: Vec<_> = run.stdout.lines().filter(|line| !line.contains("Inspect")).collect();
+    lines.sort_unstable();
     let expected = ["Create,0", "Remove,0", "Remove,1000"]
-        .map(|one| format!("/coffer.v1.Secrets/{one},day-75"));
-    assert_eq!(shown, expected);
+        .map(|call| format!("/coffer.v1.Secrets/{call},day-75"));
+    assert_eq!(lines, expected);
 
     // The warning clears after a week, but a saved checkpoint still reveals the tampering.
-    go_to_day(&all, 383);
-    wait_until_cleared(LOSS, &[&all[0]]);
+    go_to_day(&managers, 383);
+    wait_until_cleared(LOSS, &[&managers[0]]);
     wait_until("all managers respond", || coffer(honest, "audit verify").code == Some(0));
     let verified = honest.coffer(&["audit", "verify", "--since", &checkpoint]);
     let is_rewrite_report =
@@ -169,25 +169,25 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
 fn unwritable_audit_sink_is_reported_and_catches_up() {
     let node = Node::for_test();
     let file = node.scratch().path("later/audit.jsonl");
-    let one = WatchedNode::start(&node, &["--audit-file", file.to_str().unwrap()]);
+    let watched = WatchedNode::start(&node, &["--audit-file", file.to_str().unwrap()]);
     coffer(&node, "cluster init").assert_ok();
     let secret = node.secret("db", b"value");
-    wait_for_warning(SINK, &[&one]);
+    wait_for_warning(SINK, &[&watched]);
     fs::create_dir(file.parent().unwrap()).unwrap();
-    wait_until_cleared(SINK, &[&one]);
+    wait_until_cleared(SINK, &[&watched]);
     let checkpoint = coffer(&node, "audit checkpoint").word();
     wait_until("the sink has the record and the checkpoint", || {
         fs::read_to_string(&file)
             .is_ok_and(|text| text.contains(&secret) && text.contains(&checkpoint))
     });
     let json = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap();
-    let copied = json(
+    let sink_record = json(
         fs::read_to_string(&file).unwrap().lines().find(|line| line.contains(&secret)).unwrap(),
     );
-    let shown = json(&coffer(&node, "audit --object db --format json").assert_ok());
-    copied
+    let cli_record = json(&coffer(&node, "audit --object db --format json").assert_ok());
+    sink_record
         .as_object()
         .unwrap()
         .iter()
-        .for_each(|(key, value)| assert_eq!(&shown[key], value, "{key}"));
+        .for_each(|(key, value)| assert_eq!(&cli_record[key], value, "{key}"));
 }

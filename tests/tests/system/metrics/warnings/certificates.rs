@@ -24,20 +24,20 @@ fn failed_renewal_and_exposed_ca_are_reported() {
     const FAILING: &str = "are not being renewed or reloaded";
     const EXPOSED: &str = "can sign certificates for workloads";
     let nodes = nodes::<2>();
-    let all = form(&nodes, &[]);
+    let managers = form(&nodes, &[]);
     let node = &nodes[0];
-    let both = [&all[0], &all[1]];
+    let watched = [&managers[0], &managers[1]];
     run(node, "cert profile create shop --dns .shop.test");
     run(node, "service create --name web --cert web,profile=shop,dns=www.shop.test -- sleep 1000");
     run(node, "cert profile update shop --dns-rm .shop.test --dns-add other.test");
-    wait_for_warning(FAILING, &both);
+    wait_for_warning(FAILING, &watched);
     run(node, "cert profile update shop --dns-add .shop.test");
-    wait_until_cleared(FAILING, &both);
+    wait_until_cleared(FAILING, &watched);
 
     demote(node, &id(&nodes[1]));
-    wait_for_warning(EXPOSED, &both[..1]);
+    wait_for_warning(EXPOSED, &watched[..1]);
     run(node, "cert ca rotate --compromised -y -d");
-    wait_until_cleared(EXPOSED, &both[..1]);
+    wait_until_cleared(EXPOSED, &watched[..1]);
 }
 
 #[test]
@@ -48,23 +48,23 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     const STALLED: &str = "a new root for workloads has been waiting";
     const EXPIRING: &str = "the signing CA for workloads";
     let [node] = faketime::nodes::<1>();
-    let one = WatchedNode::start(&node, &[]);
+    let watched = WatchedNode::start(&node, &[]);
     run(&node, "cluster init");
-    let issue = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
-    run(&node, &issue);
+    let issue_command = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
+    run(&node, &issue_command);
     run(&node, "service create --name api --cert tls -- sleep 1000");
     wait_until("the node reports", || run(&node, "cert ps api").contains("loaded"));
     run(&node, "cert ca rotate --root -d");
     faketime::step(&node, 6 * DAY);
-    wait_for_warning(UNLOADED, &[&one]);
+    wait_for_warning(UNLOADED, &[&watched]);
     run(&node, "service rm api");
-    wait_until_cleared(UNLOADED, &[&one]);
-    wait_for_warning(OVERDUE, &[&one]);
-    wait_for_warning(STALLED, &[&one]);
-    run(&node, &issue);
-    wait_until_cleared(OVERDUE, &[&one]);
+    wait_until_cleared(UNLOADED, &[&watched]);
+    wait_for_warning(OVERDUE, &[&watched]);
+    wait_for_warning(STALLED, &[&watched]);
+    run(&node, &issue_command);
+    wait_until_cleared(OVERDUE, &[&watched]);
     run(&node, "cert ca rotate --abort");
-    wait_until_cleared(STALLED, &[&one]);
+    wait_until_cleared(STALLED, &[&watched]);
 
     let roots = run(&node, "cert roots");
     let cas = run(&node, "cert ca --format json");
@@ -76,15 +76,15 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     assert_eq!(run(&node, "cert roots"), roots);
 
     faketime::step(&node, 3_600 * DAY);
-    wait_for_warning(EXPIRING, &[&one]);
+    wait_for_warning(EXPIRING, &[&watched]);
     run(&node, "cert ca rotate --root");
-    wait_until_cleared(EXPIRING, &[&one]);
+    wait_until_cleared(EXPIRING, &[&watched]);
 
     // If that date was a mistake, the new root is not valid yet, and can be replaced.
     faketime::step(&node, 200 * DAY);
-    wait_until("the root is not valid yet", || node.coffer(&words(&issue)).code == Some(1));
+    wait_until("the root is not valid yet", || node.coffer(&words(&issue_command)).code == Some(1));
     run(&node, "cert ca rotate --compromised -y -d");
-    run(&node, &issue);
+    run(&node, &issue_command);
 }
 
 #[test]

@@ -13,8 +13,8 @@ fn dead_worker_and_its_secret_holders_are_reported() {
     let daemon = worker.start();
     cluster::add_worker(&worker, &manager);
     manager.secret("pw", b"one");
-    let create = ["service", "create", "--name", "web", "--mode", "global", "--secret", "pw"];
-    manager.coffer(&[&create[..], &["--", "sleep", "1000"]].concat()).assert_ok();
+    let create_args = ["service", "create", "--name", "web", "--mode", "global", "--secret", "pw"];
+    manager.coffer(&[&create_args[..], &["--", "sleep", "1000"]].concat()).assert_ok();
     daemon.signal(rustix::process::Signal::STOP);
 
     let args = ["secret", "rotate", "--wait", "--timeout", "2s", "pw", "-"];

@@ -18,25 +18,25 @@ use super::{form, wait_for_warning, wait_until_cleared};
 fn disk_problems_are_reported_by_all_managers() {
     let nodes = nodes::<3>();
     let disk = BadDisk::under(&nodes[2]);
-    let small = nodes[1].state_dir();
-    let small = small.to_str().expect("test paths are UTF-8");
-    fs::create_dir_all(small).unwrap();
-    let mount = ["-t", "tmpfs", "-o", "size=300m,mode=700", "tmpfs", small];
+    let small_dir = nodes[1].state_dir();
+    let small_dir = small_dir.to_str().expect("test paths are UTF-8");
+    fs::create_dir_all(small_dir).unwrap();
+    let mount = ["-t", "tmpfs", "-o", "size=300m,mode=700", "tmpfs", small_dir];
     assert!(Command::new("mount").args(mount).status().unwrap().success());
-    let all = form(&nodes, &[]);
+    let managers = form(&nodes, &[]);
     // Rebind the disk so that it is dropped first. A daemon cannot exit while it is blocked on the
     // disk.
     let disk = disk;
-    let watched = [&all[0], &all[1], &all[2]];
+    let watched = [&managers[0], &managers[1], &managers[2]];
 
     // Take a baseline scrape.
-    all[2].alerts();
+    managers[2].alerts();
     disk.set(|faults| faults.flush_ms = 150);
     for number in 0..5 {
         nodes[0].secret(&format!("slow-{number}"), b"value");
     }
     wait_until("a slow disk raises an alert", || {
-        all[2].alerts().contains(&"CofferDiskSlow".to_owned())
+        managers[2].alerts().contains(&"CofferDiskSlow".to_owned())
     });
     disk.set(|faults| faults.flush_ms = 0);
 
@@ -53,8 +53,8 @@ fn disk_problems_are_reported_by_all_managers() {
     wait_until_cleared("nearly full", &watched);
 
     // Unmount first, or the check for leftover mounts would blame the daemon for this one.
-    assert!(Command::new("umount").args(["--lazy", small]).status().unwrap().success());
-    all.iter().for_each(super::WatchedNode::kill);
+    assert!(Command::new("umount").args(["--lazy", small_dir]).status().unwrap().success());
+    managers.iter().for_each(super::WatchedNode::kill);
     drop(disk);
 }
 
@@ -71,12 +71,12 @@ fn leader_with_a_full_disk_hands_over_if_another_has_room() {
         );
         node.state_dir().join("ballast")
     });
-    let all = form(&nodes, &[]);
+    let managers = form(&nodes, &[]);
     let first_leader = leader(&nodes.each_ref());
     let other = 1 - first_leader;
     for full in [other, first_leader] {
         fs::write(&ballasts[full], vec![1_u8; 120 << 20]).unwrap();
-        wait_for_warning("nearly full", &[&all[0], &all[1]]);
+        wait_for_warning("nearly full", &[&managers[0], &managers[1]]);
         // Outlast the leader's poll of the other manager's disk.
         holds_for("the leader stays", Duration::from_secs(6), || {
             leader(&nodes.each_ref()) == first_leader
@@ -84,8 +84,8 @@ fn leader_with_a_full_disk_hands_over_if_another_has_room() {
     }
     fs::remove_file(&ballasts[other]).unwrap();
     wait_until("the other manager leads", || leader(&nodes.each_ref()) == other);
-    let create = "service create -d --name app --mode global -- sleep 1000";
-    nodes[other].coffer(&create.split(' ').collect::<Vec<_>>()).assert_ok();
+    let create_command = "service create -d --name app --mode global -- sleep 1000";
+    nodes[other].coffer(&create_command.split(' ').collect::<Vec<_>>()).assert_ok();
     wait_until("tasks run on both managers", || {
         nodes[other].coffer(&["service", "ls"]).stdout.contains("2/2")
     });
@@ -94,5 +94,5 @@ fn leader_with_a_full_disk_hands_over_if_another_has_room() {
             Command::new("umount").arg("--lazy").arg(node.state_dir()).status().unwrap().success()
         );
     }
-    all.iter().for_each(super::WatchedNode::kill);
+    managers.iter().for_each(super::WatchedNode::kill);
 }

@@ -35,13 +35,13 @@ fn elect_several_times(managers: [&WatchedNode<'_>; 2]) {
 fn manager_stops_when_a_restored_disk_loses_its_writes() {
     const STOPPED: &str = "has stopped serving";
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let [witness, restored, absent] = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes, &[]);
+    let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
     let witness_id = id(witness.node);
     let constraint = format!("node.id=={witness_id}");
-    let service =
+    let service_args =
         ["service", "create", "--name", "app", "--constraint", &constraint, "--", "sleep", "1000"];
-    witness.node.coffer(&service).succeeded();
+    witness.node.coffer(&service_args).succeeded();
     witness.node.coffer(&["cert", "roots"]).succeeded();
     nodes.iter().for_each(wait_for_write);
     restored.kill();
@@ -60,8 +60,8 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
 
     wait_for_warning(STOPPED, &[witness, restored, absent]);
     assert_eq!(witness.daemon.borrow().as_ref().unwrap().family(), processes);
-    for restarts in [false, true] {
-        if restarts {
+    for should_restart in [false, true] {
+        if should_restart {
             witness.kill();
             witness.restart(&[]);
         }
@@ -97,8 +97,8 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
 #[ignore = "slow: run .ci/run"]
 fn restarted_manager_notices_the_loss_of_its_last_write() {
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let [witness, restored, absent] = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes, &[]);
+    let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
     nodes.iter().for_each(wait_for_write);
     restored.kill();
     let copy = restored.node.copy_disk();
@@ -117,10 +117,10 @@ fn restarted_manager_notices_the_loss_of_its_last_write() {
 #[ignore = "slow: run .ci/run"]
 fn manager_with_lost_writes_cannot_win_an_election() {
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let [witness, restored, absent] = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes, &[]);
+    let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
     nodes.iter().for_each(wait_for_write);
-    all.iter().for_each(WatchedNode::kill);
+    managers.iter().for_each(WatchedNode::kill);
     let copy = restored.node.copy_disk();
     elect_several_times([witness, restored]);
     witness.node.secret("lost", b"value");
@@ -148,8 +148,8 @@ fn manager_with_lost_writes_cannot_win_an_election() {
 #[ignore = "slow: run .ci/run"]
 fn forced_recovery_and_rejoining_cause_no_conflict() {
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let [forced, ahead, other] = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes, &[]);
+    let [forced, ahead, other] = [&managers[0], &managers[1], &managers[2]];
     nodes.iter().for_each(wait_for_write);
     forced.kill();
     wait_for_write(ahead.node);
@@ -169,7 +169,7 @@ fn forced_recovery_and_rejoining_cause_no_conflict() {
         manager.node.coffer(&["cluster", "leave", "--force"]).succeeded();
         join(manager.node, forced.node, &token(forced.node, "manager")).assert_ok();
     }
-    for manager in &all {
+    for manager in &managers {
         wait_for_write(manager.node);
         assert!(has_secret(manager.node, "replacement") && !has_secret(manager.node, "lost"));
         assert!(!manager.reports(Warning::of("has stopped serving")));
@@ -184,19 +184,19 @@ fn manager_with_different_data_is_reported_and_keeps_serving() {
     let [first, second, faulty] = nodes::<3>();
     let bug = vec![("COFFER_PLANTED".to_owned(), "apply-differs-by-node".to_owned())];
     let nodes = [first, second, faulty.with_environment(bug)];
-    let all = form(&nodes, &[]);
-    wait_for_warning("the data of manager {name} differs", &[&all[0], &all[1], &all[2]]);
+    let managers = form(&nodes, &[]);
+    wait_for_warning("the data of manager {name} differs", &[&managers[0], &managers[1], &managers[2]]);
     wait_for_write(&nodes[2]);
-    all[0].kill();
-    wait_for_warning("and no majority agrees", &[&all[1], &all[2]]);
+    managers[0].kill();
+    wait_for_warning("and no majority agrees", &[&managers[1], &managers[2]]);
 }
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let restored = &all[2];
+    let managers = form(&nodes, &[]);
+    let restored = &managers[2];
     let restored_id = id(restored.node);
     restored.kill();
     let copy = restored.node.copy_disk();
@@ -208,7 +208,7 @@ fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     restored.restart(&[]);
     wait_for_warning("this manager has to rejoin", &[restored]);
     assert!(!restored.node.coffer(&["status"]).stdout.contains("force-new-cluster"));
-    assert!(!all[0].reports(Warning::of("this manager has to rejoin")));
+    assert!(!managers[0].reports(Warning::of("this manager has to rejoin")));
 
     nodes[0].coffer(&["node", "demote", &restored_id]).succeeded();
     wait_until("the node is down", || listed(&nodes[0], &restored_id) == "Down");
@@ -220,31 +220,31 @@ fn manager_restored_to_an_old_key_is_told_to_rejoin() {
 }
 
 /// Stops a follower until it needs a snapshot. Returns the positions of the leader and of it.
-fn leave_follower_behind(all: &[WatchedNode<'_>]) -> [usize; 2] {
-    let leading = leader(&[all[0].node, all[1].node, all[2].node]);
-    let behind = (leading + 1) % 3;
-    all[behind].kill();
-    let running = [all[leading].node, all[(leading + 2) % 3].node];
+fn leave_follower_behind(managers: &[WatchedNode<'_>]) -> [usize; 2] {
+    let leader_index = leader(&[managers[0].node, managers[1].node, managers[2].node]);
+    let lagging_index = (leader_index + 1) % 3;
+    managers[lagging_index].kill();
+    let running = [managers[leader_index].node, managers[(leader_index + 2) % 3].node];
     write_past(&running, status(running[0]).unwrap()["AppliedIndex"].as_u64().unwrap());
-    [leading, behind]
+    [leader_index, lagging_index]
 }
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn leader_replaces_its_damaged_snapshot() {
     let nodes = nodes::<3>().map(|node| node.with_log_segments_of(65_536));
-    let all = form(&nodes, &[]);
-    let [leading, behind] = leave_follower_behind(&all);
-    for file in fs::read_dir(nodes[leading].state_dir().join("cluster/snapshots")).unwrap() {
+    let managers = form(&nodes, &[]);
+    let [leader_index, lagging_index] = leave_follower_behind(&managers);
+    for file in fs::read_dir(nodes[leader_index].state_dir().join("cluster/snapshots")).unwrap() {
         let path = file.unwrap().path();
         let Ok(mut bytes) = fs::read(&path) else { continue };
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(path, bytes).unwrap();
     }
-    all[behind].restart(&[]);
-    wait_until("the follower has caught up", || has_secret(&nodes[behind], "big-0"));
-    let log = all[leading].daemon.borrow().as_ref().unwrap().log();
+    managers[lagging_index].restart(&[]);
+    wait_until("the follower has caught up", || has_secret(&nodes[lagging_index], "big-0"));
+    let log = managers[leader_index].daemon.borrow().as_ref().unwrap().log();
     assert!(log.contains("cannot send this manager's snapshot; writing a new one"), "{log}");
 }
 
@@ -253,16 +253,16 @@ fn leader_replaces_its_damaged_snapshot() {
 fn voter_that_cannot_store_a_snapshot_is_reported() {
     const STUCK: &str = "responds, but is not catching up";
     let nodes = nodes::<3>().map(|node| node.with_log_segments_of(65_536));
-    let all = form(&nodes, &[]);
-    let [leading, behind] = leave_follower_behind(&all);
-    let others = [&all[leading], &all[(leading + 2) % 3]];
+    let managers = form(&nodes, &[]);
+    let [leader_index, lagging_index] = leave_follower_behind(&managers);
+    let others = [&managers[leader_index], &managers[(leader_index + 2) % 3]];
     others.iter().for_each(|manager| manager.signal(Signal::STOP));
-    all[behind].restart(&[]);
-    fs::remove_dir_all(nodes[behind].state_dir().join("cluster/snapshots")).unwrap();
+    managers[lagging_index].restart(&[]);
+    fs::remove_dir_all(nodes[lagging_index].state_dir().join("cluster/snapshots")).unwrap();
     others.iter().for_each(|manager| manager.signal(Signal::CONT));
     wait_for_warning(STUCK, &others);
-    all[behind].kill();
-    all[behind].restart(&[]);
-    wait_until("the follower has caught up", || has_secret(&nodes[behind], "big-0"));
+    managers[lagging_index].kill();
+    managers[lagging_index].restart(&[]);
+    wait_until("the follower has caught up", || has_secret(&nodes[lagging_index], "big-0"));
     wait_until_cleared(STUCK, &others);
 }

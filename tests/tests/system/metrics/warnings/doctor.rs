@@ -68,14 +68,14 @@ fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
 #[track_caller]
 fn assert_finding(run: &Run, text: &str) -> bool {
     let output: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{run:?}"));
-    let of = |row: &Finding, found: &Value| {
-        let is_text = found["Message"].as_str().is_some_and(|found| found.contains(text));
-        let is_grade = found["Grade"] == if row.is_bad { "bad" } else { "poor" };
-        is_text && is_grade && found["Check"] == row.what && found["Hint"] != ""
+    let is_match = |row: &Finding, finding: &Value| {
+        let has_text = finding["Message"].as_str().is_some_and(|message| message.contains(text));
+        let has_grade = finding["Grade"] == if row.is_bad { "bad" } else { "poor" };
+        has_text && has_grade && finding["Check"] == row.what && finding["Hint"] != ""
     };
-    let found = output["Findings"].as_array().expect("a list");
+    let findings = output["Findings"].as_array().expect("a list");
     let mut rows = FINDINGS.iter().filter(|row| row.text == text);
-    let row = rows.find(|row| found.iter().any(|found| of(row, found)));
+    let row = rows.find(|row| findings.iter().any(|finding| is_match(row, finding)));
     let is_bad = row.unwrap_or_else(|| panic!("{text}: {run:?}")).is_bad;
     assert!(!is_bad || run.code == Some(1), "{run:?}");
     is_bad
@@ -98,9 +98,9 @@ fn doctor_finds_machine_problems() {
     }
 
     let node = machine();
-    let run = "exec \"$@\"";
-    let taken = TcpListener::bind(node.address().unwrap()).unwrap();
-    finds(&coffer, &node, "is in use, but cofferd is not running", run);
+    let script = "exec \"$@\"";
+    let listener = TcpListener::bind(node.address().unwrap()).unwrap();
+    finds(&coffer, &node, "is in use, but cofferd is not running", script);
     // This run sees all of the machine's processes, which may include other tests' daemons.
     let state_dir = node.state_dir();
     let address = node.address().unwrap();
@@ -109,21 +109,21 @@ fn doctor_finds_machine_problems() {
         &node.coffer(&[&args[..], &["--listen-addr", address]].concat()),
         "is in use by",
     );
-    drop(taken);
+    drop(listener);
     fs::create_dir(node.run_dir()).unwrap();
     drop(UnixListener::bind(node.socket()).unwrap());
-    let mode = |mode| fs::set_permissions(node.socket(), PermissionsExt::from_mode(mode)).unwrap();
-    mode(0o660);
-    finds(&coffer, &node, "cannot connect to", run);
-    mode(0o666);
-    finds(&coffer, &node, "any user can connect to", run);
+    let set_mode = |mode| fs::set_permissions(node.socket(), PermissionsExt::from_mode(mode)).unwrap();
+    set_mode(0o660);
+    finds(&coffer, &node, "cannot connect to", script);
+    set_mode(0o666);
+    finds(&coffer, &node, "any user can connect to", script);
 
     let node = machine();
     let disk = BadDisk::under(&node);
-    finds(&coffer, &node, "flushes are not guaranteed to reach a disk", run);
+    finds(&coffer, &node, "flushes are not guaranteed to reach a disk", script);
     for (flush_ms, is_bad) in [(40, false), (700, true)] {
         disk.set(|faults| faults.flush_ms = flush_ms);
-        assert_eq!(finds(&coffer, &node, "median latency", run), is_bad);
+        assert_eq!(finds(&coffer, &node, "median latency", script), is_bad);
     }
     // Skip the PID namespace here. A process that is blocked on this disk would keep it alive.
     disk.set(|faults| faults.hangs = true);
@@ -131,6 +131,6 @@ fn doctor_finds_machine_problems() {
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
     assert_finding(&node.coffer(&args), "the disk is not responding");
     disk.set(|faults| faults.hangs = false);
-    let left: Vec<_> = fs::read_dir(node.state_dir()).unwrap().collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = fs::read_dir(node.state_dir()).unwrap().collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }

@@ -15,32 +15,32 @@ const REMOVED: &str = "this manager was removed from the cluster";
 #[ignore = "slow: run .ci/run"]
 fn changes_blocked_by_an_offline_manager_are_reported() {
     let nodes = nodes::<5>();
-    let all = form(&nodes[..4], &[]);
+    let managers = form(&nodes[..4], &[]);
     let first = &nodes[0];
-    let down = &all[2];
-    let gone = &all[3];
+    let offline = &managers[2];
+    let removed = &managers[3];
     let joining = &nodes[4];
-    let up = [&all[0], &all[1]];
-    let down_id = id(down.node);
-    let gone_id = id(gone.node);
-    down.kill();
-    wait_listed(first, &down_id, "Down Unreachable");
-    demote(first, &gone_id);
-    wait_for_warning(UNSEEN, &up);
+    let online = [&managers[0], &managers[1]];
+    let offline_id = id(offline.node);
+    let removed_id = id(removed.node);
+    offline.kill();
+    wait_listed(first, &offline_id, "Down Unreachable");
+    demote(first, &removed_id);
+    wait_for_warning(UNSEEN, &online);
 
     first.coffer(&["node", "renew", "self"]).assert_ok();
-    wait_for_warning(OLD_KEY, &up);
+    wait_for_warning(OLD_KEY, &online);
 
     let _joining = WatchedNode::start(joining, &[]);
     let joined = join(joining, first, &token(first, "manager"));
     assert_eq!(joined.code, Some(1), "{joined:?}");
-    wait_for_warning(UNFINISHED, &up);
+    wait_for_warning(UNFINISHED, &online);
     assert_eq!(voters(first), 3);
 
-    down.restart(&[]);
+    offline.restart(&[]);
     wait_until("the new manager votes", || voters(first) == 4);
     for warning in [UNSEEN, OLD_KEY, UNFINISHED] {
-        wait_until_cleared(warning, &up);
+        wait_until_cleared(warning, &online);
     }
 }
 
@@ -49,15 +49,15 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
 #[ignore = "slow: run .ci/run"]
 fn manager_warns_but_keeps_state_after_unconfirmed_removal() {
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let gone = &all[2];
-    let gone_id = id(&nodes[2]);
-    gone.kill();
-    wait_listed(&nodes[0], &gone_id, "Down Unreachable");
-    demote(&nodes[0], &gone_id);
-    nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
-    all[1].end();
-    gone.restart(&[]);
-    wait_for_warning(REMOVED, &[gone]);
-    assert!(gone.node.state_dir().join("cluster/keyring").exists());
+    let managers = form(&nodes, &[]);
+    let removed = &managers[2];
+    let removed_id = id(&nodes[2]);
+    removed.kill();
+    wait_listed(&nodes[0], &removed_id, "Down Unreachable");
+    demote(&nodes[0], &removed_id);
+    nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
+    managers[1].end();
+    removed.restart(&[]);
+    wait_for_warning(REMOVED, &[removed]);
+    assert!(removed.node.state_dir().join("cluster/keyring").exists());
 }

@@ -11,9 +11,9 @@ use crate::access::people::{as_root, words};
 fn troubled_schedules_are_reported_and_counted() {
     const TEXT: &str = "the scheduled rotation of";
     let nodes = nodes::<2>();
-    let all = form(&nodes, &[]);
+    let managers = form(&nodes, &[]);
     let node = &nodes[0];
-    let watched = [&all[0], &all[1]];
+    let watched = [&managers[0], &managers[1]];
     let names: Vec<_> = (0..11).map(|number| format!("payroll-{number}")).collect();
     for name in &names {
         as_root(node, &format!("secret create {name} --generate --rotate-every 1d --rotate-job j"));
@@ -21,10 +21,10 @@ fn troubled_schedules_are_reported_and_counted() {
     wait_for_warning("more scheduled rotations need attention", &watched);
     wait_for_warning(TEXT, &watched);
     assert_eq!(as_root(node, "status").matches("job j does not exist").count(), 10);
-    let page = || http_get(&all[0].metrics, "/metrics").body;
+    let page = || http_get(&managers[0].metrics, "/metrics").body;
     let before = page();
-    let never = "coffer_rotation_last_success_timestamp_seconds 0\n";
-    for line in ["coffer_rotation_schedules 11\n", "_troubled{reason=\"setup\"} 11\n", never] {
+    let never_succeeded = "coffer_rotation_last_success_timestamp_seconds 0\n";
+    for line in ["coffer_rotation_schedules 11\n", "_troubled{reason=\"setup\"} 11\n", never_succeeded] {
         assert!(before.contains(line) && !before.contains("payroll"), "{line}: {before}");
     }
 
@@ -32,5 +32,5 @@ fn troubled_schedules_are_reported_and_counted() {
     as_root(node, "secret update payroll-0 --rotate-job=");
     node.coffer(&words("secret rotate payroll-0 --generate --wait")).succeeded();
     wait_until_cleared(TEXT, &watched);
-    assert!(!page().contains(never));
+    assert!(!page().contains(never_succeeded));
 }

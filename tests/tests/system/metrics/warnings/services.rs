@@ -11,17 +11,17 @@ const SHORT: &str = "these services have had too few running tasks";
 #[ignore = "needs libfaketime: run .ci/run"]
 fn crashing_and_underreplicated_services_are_reported() {
     let nodes = faketime::nodes::<3>();
-    let all = form(&nodes, &[]);
-    let watched = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes, &[]);
+    let watched = [&managers[0], &managers[1], &managers[2]];
     let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();
     coffer("service create -d --name steady -- sleep 1000");
     coffer("service create -d --name once --restart-condition none -- false");
     coffer("service create -d --name nowhere --constraint node.labels.tier==none -- sleep 1000");
     coffer("service create -d --name crashes --restart-delay 500ms -- false");
     let names = |text: &str| {
-        let warnings = all[1].warnings();
-        let (found, _) = warnings.iter().find(|(given, _)| given.starts_with(text))?;
-        Some(found.rsplit_once(": ")?.1.to_owned())
+        let warnings = managers[1].warnings();
+        let (message, _) = warnings.iter().find(|(message, _)| message.starts_with(text))?;
+        Some(message.rsplit_once(": ")?.1.to_owned())
     };
     wait_for_warning(CRASHING, &watched);
     assert_eq!(names(CRASHING).as_deref(), Some("crashes"));

@@ -26,30 +26,30 @@ fn lagging_manager_is_reported_by_all_managers() {
     let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.behind(&own_address()));
     let route = |node: &Node| {
-        let text = |address: Option<&str>| address.expect("the node has an address").to_owned();
-        (text(node.advertised()), text(node.address()))
+        let unwrap_address = |address: Option<&str>| address.expect("the node has an address").to_owned();
+        (unwrap_address(node.advertised()), unwrap_address(node.address()))
     };
     let proxies = Proxies::start(&nodes.each_ref().map(route));
-    let all = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
-    let runs = |at: usize| {
-        let pid = all[at].daemon.borrow().as_ref().map(coffer_tests::Daemon::pid);
-        proxies.set_pid(at, pid);
+    let managers = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
+    let register_pid = |index: usize| {
+        let pid = managers[index].daemon.borrow().as_ref().map(coffer_tests::Daemon::pid);
+        proxies.set_pid(index, pid);
     };
-    (0..all.len()).for_each(runs);
+    (0..managers.len()).for_each(register_pid);
     join_all(&nodes);
 
-    let leads = leader(&nodes.each_ref());
-    let slow = (leads + 1) % 3;
-    all[slow].kill();
-    write_many(&nodes[leads]);
+    let leader_index = leader(&nodes.each_ref());
+    let slow = (leader_index + 1) % 3;
+    managers[slow].kill();
+    write_many(&nodes[leader_index]);
     proxies.change(|rules| {
-        rules.iter_mut().for_each(|from| from[slow].kib_per_sec = KIB_PER_SEC);
+        rules.iter_mut().for_each(|outgoing| outgoing[slow].kib_per_sec = KIB_PER_SEC);
     });
-    all[slow].restart(&[]);
-    runs(slow);
-    let watched = all.each_ref();
+    managers[slow].restart(&[]);
+    register_pid(slow);
+    let watched = managers.each_ref();
     wait_for_warning("manager {name} is {behind} entries behind", &watched);
-    wait_for_warning("this manager cannot serve reads", &[&all[slow]]);
+    wait_for_warning("this manager cannot serve reads", &[&managers[slow]]);
     proxies.heal();
     wait_until_cleared("manager {name} is {behind} entries behind", &watched);
 }

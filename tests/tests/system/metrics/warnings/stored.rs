@@ -11,12 +11,12 @@ use crate::access::people::as_root;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// Returns a PEM key followed by a one-year server certificate that expires after `left`.
-fn certificate_expiring_in(left: Duration) -> String {
+/// Returns a PEM key followed by a one-year server certificate that expires after `remaining`.
+fn certificate_expiring_in(remaining: Duration) -> String {
     let now = Duration::from_secs(coffer_os::clock::now().secs());
-    let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
+    let to_time = |since_epoch: Duration| rcgen::date_time_ymd(1970, 1, 1) + since_epoch;
     let mut params = CertificateParams::default();
-    (params.not_before, params.not_after) = (moment(now + left - 365 * DAY), moment(now + left));
+    (params.not_before, params.not_after) = (to_time(now + remaining - 365 * DAY), to_time(now + remaining));
     let key = KeyPair::generate().unwrap();
     key.serialize_pem() + &params.self_signed(&key).unwrap().pem()
 }
@@ -26,15 +26,15 @@ fn certificate_expiring_in(left: Duration) -> String {
 fn expiring_stored_certificate_is_reported_until_replaced() {
     const TEXT: &str = "certificates in secrets or configs expire soon or have expired";
     let nodes = nodes::<3>();
-    let all = form(&nodes, &[]);
-    let watched = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes, &[]);
+    let watched = [&managers[0], &managers[1], &managers[2]];
     nodes[0].secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
     nodes[0].secret("api-tls", certificate_expiring_in(100 * DAY).as_bytes());
     wait_for_warning(TEXT, &watched);
     let output = nodes[1].coffer(&["status"]).stdout;
     assert!(output.contains("secret web-tls on ") && !output.contains("api-tls"), "{output}");
-    let rotate = ["secret", "rotate", "web-tls", "-"];
-    nodes[1].coffer_reading(&rotate, certificate_expiring_in(300 * DAY).as_bytes()).assert_ok();
+    let rotate_args = ["secret", "rotate", "web-tls", "-"];
+    nodes[1].coffer_reading(&rotate_args, certificate_expiring_in(300 * DAY).as_bytes()).assert_ok();
     wait_until_cleared(TEXT, &watched);
 }
 
@@ -43,8 +43,8 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
 fn secret_expiry_is_reported_until_rotated() {
     const TEXTS: [&str; 2] = ["these secrets expire soon", "these secrets have expired"];
     let nodes = nodes::<2>();
-    let all = form(&nodes, &[]);
-    let watched = [&all[0], &all[1]];
+    let managers = form(&nodes, &[]);
+    let watched = [&managers[0], &managers[1]];
     as_root(&nodes[0], "secret create --generate --expires 3d key");
     wait_for_warning(TEXTS[0], &watched);
     as_root(&nodes[1], "secret update --expires 1s key");

@@ -74,26 +74,26 @@ fn wait_until_healthy(node: &Node) {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn leader_with_a_wrong_clock_hands_over_without_damage() {
     let nodes = faketime::nodes::<3>();
-    let all = form(&nodes, &[]);
+    let managers = form(&nodes, &[]);
     let first_leader = leader(&nodes.each_ref());
-    let wrong = &nodes[first_leader];
-    create_perishables(wrong);
-    faketime::step(wrong, JUMP);
+    let skewed = &nodes[first_leader];
+    create_perishables(skewed);
+    faketime::step(skewed, JUMP);
     wait_until("another manager leads", || leader(&nodes.each_ref()) != first_leader);
-    let dir = wrong.scratch().path("tls");
-    for restarts in [false, true] {
-        if restarts {
-            all[first_leader].kill();
-            all[first_leader].restart(&[]);
+    let dir = skewed.scratch().path("tls");
+    for should_restart in [false, true] {
+        if should_restart {
+            managers[first_leader].kill();
+            managers[first_leader].restart(&[]);
         }
-        wait_for_write(wrong);
-        assert_eq!(wait_for("the time", || cluster_days_ahead(wrong)), 0);
-        run(wrong, &format!("cert issue --force -o {} web", dir.display()));
+        wait_for_write(skewed);
+        assert_eq!(wait_for("the time", || cluster_days_ahead(skewed)), 0);
+        run(skewed, &format!("cert issue --force -o {} web", dir.display()));
         assert!(is_valid_now(&fs::read(dir.join("cert.pem")).unwrap()));
-        assert_nothing_expired(wrong);
+        assert_nothing_expired(skewed);
     }
 
-    faketime::step(wrong, 0);
+    faketime::step(skewed, 0);
     for node in &nodes {
         wait_until_healthy(node);
         assert_nothing_deleted(node);
@@ -105,21 +105,21 @@ fn leader_with_a_wrong_clock_hands_over_without_damage() {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn minority_of_wrong_clocks_cannot_move_the_time() {
     let nodes = faketime::nodes::<5>();
-    let mut all = form(&nodes[..2], &[]);
+    let mut managers = form(&nodes[..2], &[]);
     create_perishables(&nodes[0]);
     for wrong_count in [1, 2] {
         // First one of two managers starts with a wrong clock, and then two of five.
-        all.iter().for_each(WatchedNode::kill);
+        managers.iter().for_each(WatchedNode::kill);
         nodes[..wrong_count].iter().for_each(|node| faketime::step(node, JUMP));
-        all.iter().rev().for_each(|manager| manager.restart(&[]));
-        for node in &nodes[..all.len()] {
+        managers.iter().rev().for_each(|manager| manager.restart(&[]));
+        for node in &nodes[..managers.len()] {
             wait_for_write(node);
             assert_eq!(wait_for("the time", || cluster_days_ahead(node)), 0);
             assert_nothing_expired(node);
         }
-        for node in &nodes[all.len()..] {
+        for node in &nodes[managers.len()..] {
             // This also shows that the manager with the wrong clock can admit nodes.
-            all.push(WatchedNode::start(node, &[]));
+            managers.push(WatchedNode::start(node, &[]));
             let token = coffer_tests::cluster::token(&nodes[0], "manager");
             coffer_tests::cluster::join(node, &nodes[0], &token).assert_ok();
         }
@@ -131,19 +131,19 @@ fn minority_of_wrong_clocks_cannot_move_the_time() {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     let nodes = faketime::nodes::<4>();
-    let all = form(&nodes[..3], &[]);
-    let watched = [&all[0], &all[1], &all[2]];
+    let managers = form(&nodes[..3], &[]);
+    let watched = [&managers[0], &managers[1], &managers[2]];
     let worker = WatchedNode::start(&nodes[3], &[]);
     let node = &nodes[0];
     add_worker(worker.node, node);
     create_perishables(node);
     let script = "while :; do sed '1d;/END/Q' /run/secrets/tls/cert.pem | tr -d '\\n'; echo; sleep 0.3; done";
-    let service = "service create --name api --cert tls --constraint node.role==manager -- sh -c";
-    node.coffer(&service.split(' ').chain([script]).collect::<Vec<_>>()).succeeded();
+    let create_command = "service create --name api --cert tls --constraint node.role==manager -- sh -c";
+    node.coffer(&create_command.split(' ').chain([script]).collect::<Vec<_>>()).succeeded();
     let task_has_valid_certificate = || {
         let logs = node.coffer(&["service", "logs", "--tail", "1", "api"]).stdout;
-        let digits = logs.split_whitespace().last()?;
-        let pem = format!("-----BEGIN CERTIFICATE-----\n{digits}\n-----END CERTIFICATE-----\n");
+        let base64 = logs.split_whitespace().last()?;
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");
         Validity::of_first(pem.as_bytes()).map(|_| is_valid_now(pem.as_bytes()))
     };
     wait_until("the task has a certificate", || task_has_valid_certificate() == Some(true));
@@ -242,10 +242,10 @@ fn clock_of_the_client_does_not_extend_a_token() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let line = "access token create app --addr 127.0.0.1:1 --for 2h --format json";
-    let mut create = node.coffer_command(&line.split(' ').collect::<Vec<_>>());
-    create.envs(faketime::environment(&node));
+    let mut command = node.coffer_command(&line.split(' ').collect::<Vec<_>>());
+    command.envs(faketime::environment(&node));
     faketime::step(&node, 100 * DAY);
-    let token: Value = serde_json::from_slice(&create.output().unwrap().stdout).unwrap();
+    let token: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
     let tomorrow = clock::now().plus(Timestamp::from_secs(86_400).nanos()).to_second();
     assert!(token["ExpiresAt"].as_str().unwrap() < tomorrow.as_str());
 }

@@ -16,25 +16,25 @@ fn managers_that_would_stay_locked_are_reported_everywhere() {
     let args = ["--unlock-command", program.to_str().unwrap(), "--unlock-test-interval", "1s"];
     let first = WatchedNode::start(&nodes[0], &args);
     let second = WatchedNode::start(&nodes[1], &[]);
-    let both = [&first, &second];
+    let watched = [&first, &second];
     join_all(&nodes);
     assert!(!first.reports(Warning::of(missing)), "autolock is off");
     first.node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
     let key = first.node.coffer(&["cluster", "unlock-key", "-q"]).word();
-    wait_for_warning(missing, &both);
+    wait_for_warning(missing, &watched);
 
     second.kill();
     second.restart(&["--unlock-command", set_command(second.node, WORKS).to_str().unwrap()]);
     let locked = Warning::of("has not unlocked this manager");
     wait_until(locked.text, || second.reports(locked) && second.doctor_reports(locked));
     second.node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
-    wait_until_cleared(missing, &both);
-    wait_until_cleared(failing, &both);
+    wait_until_cleared(missing, &watched);
+    wait_until_cleared(failing, &watched);
 
     set_command(first.node, FAILS);
-    wait_for_warning(failing, &both);
-    let rotated = second.node.coffer(&["cluster", "unlock-key", "--rotate"]);
-    assert!(rotated.code == Some(0) && rotated.stderr.contains("would stay locked"), "{rotated:?}");
+    wait_for_warning(failing, &watched);
+    let rotation = second.node.coffer(&["cluster", "unlock-key", "--rotate"]);
+    assert!(rotation.code == Some(0) && rotation.stderr.contains("would stay locked"), "{rotation:?}");
     set_command(first.node, WORKS);
-    wait_until_cleared(failing, &both);
+    wait_until_cleared(failing, &watched);
 }

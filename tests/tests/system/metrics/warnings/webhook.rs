@@ -13,9 +13,9 @@ const DROPPED: &str = "webhook notifications were dropped";
 fn failing_webhook_and_dropped_notifications_are_reported() {
     // Having two managers is itself a warning, so there is a message to send.
     let nodes = nodes::<2>();
-    let all = form(&nodes, &[]);
+    let managers = form(&nodes, &[]);
     let receiver = Receiver::start();
-    let watched = [&all[0], &all[1]];
+    let watched = [&managers[0], &managers[1]];
     receiver.respond_with(Some(503));
     receiver.subscribe(&nodes[1]);
     wait_for_warning(FAILING, &watched);

@@ -80,7 +80,7 @@ impl Job {
 
     /// Returns the versions with which a client can log in.
     fn accepted(&self) -> Vec<usize> {
-        (1..=4).filter(|one| self.database.accepts(self.user(*one), &password(*one))).collect()
+        (1..=4).filter(|version| self.database.accepts(self.user(*version), &password(*version))).collect()
     }
 }
 
@@ -204,8 +204,8 @@ fn reads_a_consistent_pair(job: &Job) {
 
 fn reports_servers_that_do_not_respond(job: &Job) {
     let host = job.database.host.as_str();
-    let silent = TcpListener::bind((host, 0)).unwrap();
-    let port = silent.local_addr().unwrap().port().to_string();
+    let listener = TcpListener::bind((host, 0)).unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
     let [_, variable, _] = job.database.variables();
     job.fails(&["TIMEOUT=1", &variable.replace(PORT, &port)], "no response in 1 s");
     job.fails(&[&format!("REPLICAS={host}:{PORT} {host}:1")], &format!("{host}:1"));

@@ -122,9 +122,9 @@ impl<'a> Device<'a> {
 
     /// Returns the command for a daemon that unlocks itself with this device.
     pub(super) fn cofferd(&self, node: &Node) -> Command {
-        let plain = node.cofferd();
+        let base = node.cofferd();
         let mut command = self.command();
-        command.arg(plain.get_program()).args(plain.get_args());
+        command.arg(base.get_program()).args(base.get_args());
         command.env("COFFERD_UNLOCK_COMMAND", self.recipe());
         command
     }

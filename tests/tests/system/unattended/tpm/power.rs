@@ -66,14 +66,14 @@ impl<'a> Rack<'a> {
     /// Rotates the unlock key, and cuts each disk's power when it has changed these files.
     fn rotate_until(&self, changes: &[String]) {
         self.disks.iter().for_each(|disk| disk.power_off_after(changes));
-        let mut rotate = self.nodes[0].coffer_command(&ROTATE);
-        let mut rotate = rotate.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let mut rotation = self.nodes[0].coffer_command(&ROTATE);
+        let mut rotation = rotation.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         // Without a majority, the last manager may never get this far.
         wait_until(&format!("a majority has changed {changes:?}"), || {
             self.disks.iter().filter(|disk| disk.is_off()).count() >= 2
         });
-        rotate.kill().unwrap();
-        rotate.wait().unwrap();
+        rotation.kill().unwrap();
+        rotation.wait().unwrap();
     }
 }
 

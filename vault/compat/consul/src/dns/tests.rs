@@ -19,9 +19,9 @@ impl Catalog for Instances {
     }
 }
 
-fn with_byte(at: usize, byte: u8) -> Vec<u8> {
+fn with_byte(offset: usize, byte: u8) -> Vec<u8> {
     let mut query = QUERY.to_vec();
-    query[at] = byte;
+    query[offset] = byte;
     query
 }
 
@@ -68,7 +68,7 @@ fn malformed_dns_messages_are_rejected_or_ignored() {
         ("zone transfer", with_byte(QUERY.len() - 3, 252), Some(Rcode::REFUSED)),
     ] {
         let bytes = respond(&query, Transport::Udp, &Instances(1), 0);
-        let code = bytes.as_ref().map(|it| Message::from_slice(it).unwrap().header().rcode());
+        let code = bytes.as_ref().map(|bytes| Message::from_slice(bytes).unwrap().header().rcode());
         assert_eq!(code, expected, "{case}");
         assert!(bytes.unwrap_or_default().len() <= query.len(), "{case}");
     }

@@ -41,7 +41,7 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
     request.require(Operation::Write)?;
     request.body.refuse(&["certificate"], "pass serial_number")?;
     let serial = request.body.or_default::<String>("serial_number")?.replace([':', '-'], "");
-    let unknown = || {
+    let not_found = || {
         Failure::invalid("certificate with this serial number not found; see: coffer cert ls --all")
     };
     let mut client = CertsClient::new(request.channel);
@@ -50,14 +50,14 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
     match client.inspect(lookup.clone()).await {
         Ok(cert) if cert.get_ref().serial.eq_ignore_ascii_case(&serial) => {}
         Err(status) if status.code() != Code::NotFound => return Err(status.into()),
-        _ => return Err(unknown()),
+        _ => return Err(not_found()),
     }
     let outcome = client.revoke(v1::RevokeCertRequest { serial, ..Default::default() }).await;
     let secs = match (outcome, client.inspect(lookup).await?.get_ref().revoked_at) {
         // Revoking twice is not an error in Vault.
         (Err(status), Some(secs)) if status.code() == Code::InvalidArgument => secs,
         (Err(status), _) => return Err(status.into()),
-        (Ok(_), secs) => secs.ok_or_else(unknown)?,
+        (Ok(_), secs) => secs.ok_or_else(not_found)?,
     };
     let nanos = secs.saturating_mul(1_000_000_000).try_into().unwrap_or(i64::MAX);
     let time =

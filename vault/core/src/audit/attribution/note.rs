@@ -15,12 +15,12 @@ impl Note {
     /// result. This is idempotent.
     pub fn new(text: &str) -> Self {
         let mut note = String::new();
-        for letter in text.chars() {
+        for c in text.chars() {
             let before = note.len();
-            if letter == ' ' || letter.is_ascii_graphic() {
-                note.push(letter);
+            if c == ' ' || c.is_ascii_graphic() {
+                note.push(c);
             } else {
-                note.extend(letter.escape_default());
+                note.extend(c.escape_default());
             }
             if note.len() > NOTE_BYTES_MAX {
                 note.truncate(before);
@@ -42,11 +42,11 @@ mod tests {
     #[test]
     fn note_is_escaped_and_truncated() {
         let long = "a".repeat(254) + "\nb";
-        let cut = "a".repeat(254);
+        let truncated = "a".repeat(254);
         for (text, expected) in [
             ("sub=\"repo:a/b\"", "sub=\"repo:a/b\""),
             ("a\nb\u{1b}[2J\u{202e}", "a\\nb\\u{1b}[2J\\u{202e}"),
-            (&long, &cut),
+            (&long, &truncated),
         ] {
             assert_eq!(Note::new(text).as_str(), expected);
             assert_eq!(Note::new(expected).as_str(), expected, "sanitizing is idempotent");

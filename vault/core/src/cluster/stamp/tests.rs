@@ -138,7 +138,7 @@ fn old_reading_of_another_clock_is_ignored() {
     let mut voter = Voter::running(3);
     voter.times(&[0, YEAR]);
     assert_eq!(
-        voter.stamper.offset_of(1, voter.reading(0)).map(|it| it.ahead_ms()),
+        voter.stamper.offset_of(1, voter.reading(0)).map(|offset| offset.ahead_ms()),
         Some(YEAR * 1_000)
     );
     voter.steady_ns = CLOCK_READING_TTL_NS;

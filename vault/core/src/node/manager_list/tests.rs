@@ -25,7 +25,7 @@ fn says(from: u8, managers: &[u8]) -> Statement {
 }
 
 fn sorted(managers: &[ListedManager]) -> Vec<u64> {
-    let mut numbers: Vec<u64> = managers.iter().map(|one| one.raft_id).collect();
+    let mut numbers: Vec<u64> = managers.iter().map(|manager| manager.raft_id).collect();
     numbers.sort_unstable();
     numbers
 }
@@ -33,10 +33,10 @@ fn sorted(managers: &[ListedManager]) -> Vec<u64> {
 #[test]
 fn manager_is_trusted_about_its_own_keys() {
     let newer = ListedManager { keys: vec![KeyPin([20; 32])], ..listed(2) };
-    let of_itself = Statement { from: id(2), managers: vec![listed(1), newer.clone()] };
-    let known = BTreeSet::from([id(1), id(2), id(3)]);
-    let found = confirmed(&known, &[says(3, &[1, 2, 3]), of_itself]);
-    assert!(found.contains(&newer), "{found:?}");
+    let self_report = Statement { from: id(2), managers: vec![listed(1), newer.clone()] };
+    let known_ids = BTreeSet::from([id(1), id(2), id(3)]);
+    let managers = confirmed(&known_ids, &[says(3, &[1, 2, 3]), self_report]);
+    assert!(managers.contains(&newer), "{managers:?}");
 }
 
 /// Manager 9 was removed while the worker was offline, and still has its old key.
@@ -72,10 +72,10 @@ fn single_manager_cannot_replace_the_trusted_list() {
         // The worker follows the new cluster, but remembers the lost managers.
         ("a manager forced a new cluster", &[2, 3, 4], &[(2, &[2])], [&[2], &[2, 3, 4]]),
     ];
-    for (case, known, said, [managers, electors]) in cases {
-        let said: Vec<_> = said.iter().map(|(from, list)| says(*from, list)).collect();
-        let before = TrustedManagers { managers: all(known), electors: all(known) };
-        let after = before.after(&said);
+    for (case, initial, statements, [managers, electors]) in cases {
+        let statements: Vec<_> = statements.iter().map(|(from, list)| says(*from, list)).collect();
+        let before = TrustedManagers { managers: all(initial), electors: all(initial) };
+        let after = before.after(&statements);
         assert_eq!(sorted(&after.managers), sorted(&all(managers)), "{case}");
         assert_eq!(sorted(&after.electors), sorted(&all(electors)), "{case}");
     }
@@ -83,11 +83,11 @@ fn single_manager_cannot_replace_the_trusted_list() {
 
 #[test]
 fn fake_managers_are_dropped_once_honest_ones_return() {
-    let known = TrustedManagers { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
-    let misled = known.after(&[says(9, &[9, 6, 7, 8])]);
-    let friends = [6, 7, 8, 9].map(|from| says(from, &[9, 6, 7, 8]));
+    let trusted = TrustedManagers { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
+    let misled = trusted.after(&[says(9, &[9, 6, 7, 8])]);
+    let colluders = [6, 7, 8, 9].map(|from| says(from, &[9, 6, 7, 8]));
     let honest = [2, 3].map(|from| says(from, &[2, 3]));
-    let after = misled.after(&[&friends[..], &honest].concat());
+    let after = misled.after(&[&colluders[..], &honest].concat());
     assert_eq!(sorted(&after.managers), [2, 3]);
 }
 
@@ -95,16 +95,16 @@ fn fake_managers_are_dropped_once_honest_ones_return() {
 // Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn removed_manager_cannot_supply_keys_for_others() {
-    let as_nine = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };
-    let lie = Statement { from: id(9), managers: [1, 2, 3].map(as_nine).to_vec() };
-    let known = BTreeSet::from([1, 2, 3, 9].map(id));
-    let confirmed = confirmed(&known, &[lie.clone(), says(3, &[1, 2, 3])]);
+    let with_forged_key = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };
+    let lie = Statement { from: id(9), managers: [1, 2, 3].map(with_forged_key).to_vec() };
+    let known_ids = BTreeSet::from([1, 2, 3, 9].map(id));
+    let confirmed = confirmed(&known_ids, &[lie.clone(), says(3, &[1, 2, 3])]);
     assert!(
         confirmed.contains(&listed(2)),
         "2 keeps its key even though it did not respond: {confirmed:?}"
     );
     // A worker that received only the false list keeps querying the managers that it knew before.
-    let known = all(&[2, 3, 9]);
-    let misled = TrustedManagers { managers: known.clone(), electors: known.clone() }.after(&[lie]);
-    assert_eq!(misled.known()[..].iter().filter(|one| known.contains(one)).count(), 3);
+    let initial = all(&[2, 3, 9]);
+    let misled = TrustedManagers { managers: initial.clone(), electors: initial.clone() }.after(&[lie]);
+    assert_eq!(misled.known()[..].iter().filter(|manager| initial.contains(manager)).count(), 3);
 }

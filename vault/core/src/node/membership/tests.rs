@@ -45,8 +45,8 @@ fn waiting_for(name: &str) -> Obstacle {
     Obstacle::Voters(vec![name.to_owned()])
 }
 
-fn change(view: &MembershipView, at: usize, change: SeatChange) -> MembershipStep {
-    ChangeSeat(view.records[at].id, view.records[at].raft_id, change)
+fn change(view: &MembershipView, index: usize, change: SeatChange) -> MembershipStep {
+    ChangeSeat(view.records[index].id, view.records[index].raft_id, change)
 }
 
 #[test]

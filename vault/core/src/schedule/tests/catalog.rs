@@ -142,7 +142,7 @@ fn container_is_listed_at_a_published_port() {
         status.container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports }));
         let report = TaskReport { task: id, status, held: None, seen: 0 };
         bench.apply(0, Action::Service(ServiceAction::ReportTasks(node, vec![report])));
-        assert_eq!(bench.state.instances("web").first().map(|one| one.port), expected, "{label:?}");
+        assert_eq!(bench.state.instances("web").first().map(|instance| instance.port), expected, "{label:?}");
     }
 }
 
@@ -168,12 +168,12 @@ fn oversized_tags_do_not_hide_other_services() {
     let large = labeled(spec("web"), &[PORT, ("large", &"x".repeat(200_000))]);
     let mut bench = Bench::with(1, ServiceSpec { replicas: 50, ..large });
     bench.settle(0);
-    let mut all = bench.state.instances("web");
-    let mut own = all.clone();
-    own[49].checks[0].status = Health::Passing;
-    listing::truncate(&mut own);
-    assert_eq!((own.len(), own[0].health()), (41, Health::Passing));
-    all[49].service = "other".to_owned();
-    listing::shrink(&mut all);
-    assert!(all[48].tags.is_empty() && all[49].has_tag("consul.port=80"));
+    let mut instances = bench.state.instances("web");
+    let mut truncated = instances.clone();
+    truncated[49].checks[0].status = Health::Passing;
+    listing::truncate(&mut truncated);
+    assert_eq!((truncated.len(), truncated[0].health()), (41, Health::Passing));
+    instances[49].service = "other".to_owned();
+    listing::shrink(&mut instances);
+    assert!(instances[48].tags.is_empty() && instances[49].has_tag("consul.port=80"));
 }

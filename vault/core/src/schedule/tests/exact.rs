@@ -31,10 +31,10 @@ fn overlapping_updates_cause_no_gap_or_delay() {
 
 #[test]
 fn two_leaders_cannot_fill_a_slot_twice() {
-    for (is_global, slot, other, expected) in [(false, 1, 1, 1), (true, 0, 1, 2), (true, 0, 0, 1)] {
+    for (is_global, slot, second_node, expected) in [(false, 1, 1, 1), (true, 0, 1, 2), (true, 0, 0, 1)] {
         let mut bench =
             Bench::with(2, ServiceSpec { mode: Mode::of(is_global, false), ..replicated(1) });
-        for (number, node) in [(1, 0), (2, other)] {
+        for (number, node) in [(1, 0), (2, second_node)] {
             let id = task_id(number);
             let service = Bench::service();
             let node = node_id(node);
@@ -44,7 +44,7 @@ fn two_leaders_cannot_fill_a_slot_twice() {
                 Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])),
             );
         }
-        assert_eq!(bench.state.tasks().len(), expected, "{is_global} {other}");
+        assert_eq!(bench.state.tasks().len(), expected, "{is_global} {second_node}");
     }
 }
 
@@ -131,9 +131,9 @@ fn task_created_at_update_start_is_not_monitored() {
     {
         let mut bench = Bench::with(1, replicated(2));
         bench.converge(0);
-        let gone = bench.live()[0];
-        let slot = bench.state.tasks().get(gone).unwrap().slot;
-        bench.report(1, gone, TaskState::Failed);
+        let failed = bench.live()[0];
+        let slot = bench.state.tasks().get(failed).unwrap().slot;
+        bench.report(1, failed, TaskState::Failed);
         let id = task_id(99);
         let service = Bench::service();
         let node = node_id(0);
@@ -148,8 +148,8 @@ fn task_created_at_update_start_is_not_monitored() {
             Action::Service(ServiceAction::ChangeTasks(vec![begin, TaskChange::Create(new)])),
         );
         bench.report(4 * SECOND, id, state);
-        let then = if state == TaskState::Failed { 4 } else { 6 };
-        bench.settle(then * SECOND);
+        let settle_secs = if state == TaskState::Failed { 4 } else { 6 };
+        bench.settle(settle_secs * SECOND);
         assert_eq!(bench.progress().0, progress, "{state:?}");
     }
 }

@@ -121,19 +121,19 @@ fn finished_job_reports_no_obstacle() {
     let mut bench = Bench::with(1, job(2, 1));
     bench.settle(0);
     let id = bench.state.nodes().next().unwrap().id;
-    let set = |bench: &mut Bench, availability| {
+    let set_availability = |bench: &mut Bench, availability| {
         let availability = Some(availability);
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
         bench.apply(0, Action::Node(NodeAction::Update(update)));
     };
-    for waits in [true, false] {
-        set(&mut bench, Availability::Active);
+    for is_blocked in [true, false] {
+        set_availability(&mut bench, Availability::Active);
         bench.settle(0);
-        set(&mut bench, Availability::Pause);
+        set_availability(&mut bench, Availability::Pause);
         bench.end_all(0, TaskState::Complete);
-        assert_eq!(obstacle(&bench.state, bench.job()).is_some(), waits);
-        let troubles = troubles(&bench.state, Timestamp::from_nanos(LATER));
-        assert_eq!(!troubles.short.is_empty(), waits);
+        assert_eq!(obstacle(&bench.state, bench.job()).is_some(), is_blocked);
+        let problems = troubles(&bench.state, Timestamp::from_nanos(LATER));
+        assert_eq!(!problems.short.is_empty(), is_blocked);
     }
 }
 
@@ -141,6 +141,6 @@ fn finished_job_reports_no_obstacle() {
 fn settings_invalid_for_the_mode_are_rejected() {
     let update = UpdateRules { parallelism: 2, ..UpdateRules::default() };
     assert_eq!(ServiceSpec { update, ..job(1, 0) }.checked(), Err(SpecError::JobRollout));
-    let endless = ServiceSpec { mode: Mode::Replicated, ..job(2, 1) };
-    assert_eq!(endless.checked(), Err(SpecError::NoReplicatedJob));
+    let replicated = ServiceSpec { mode: Mode::Replicated, ..job(2, 1) };
+    assert_eq!(replicated.checked(), Err(SpecError::NoReplicatedJob));
 }

@@ -21,8 +21,8 @@ impl Bench {
         let machine = Machine { runs_images: true, engine_silent_since, ..Machine::default() };
         let level = Level::known();
         let machine = Some(machine);
-        let place = ManagerDescription { addr, hostname, engine_version, level, machine };
-        self.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
+        let description = ManagerDescription { addr, hostname, engine_version, level, machine };
+        self.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     }
 
     /// Returns the service's newest task and the number of its node.
@@ -42,44 +42,44 @@ impl Bench {
 /// seconds.
 fn tries(mut bench: Bench, count: usize) -> Vec<(u8, u64)> {
     let mut now = 0;
-    let mut passed = 0;
-    let mut tries = Vec::new();
+    let mut delay_ns = 0;
+    let mut attempts = Vec::new();
     for _ in 0..count {
         bench.settle(now);
         let (task, node) = bench.newest();
-        tries.push((node, passed / SECOND));
+        attempts.push((node, delay_ns / SECOND));
         bench.report(now, task, TaskState::Rejected);
         let next = bench.settle(now).wake_at.unwrap().nanos();
-        (now, passed) = (next, next - now);
+        (now, delay_ns) = (next, next - now);
     }
-    tries
+    attempts
 }
 
 #[test]
 fn rejected_task_tries_other_nodes_with_backoff() {
-    let only =
+    let constrained =
         |constraints: &[&str]| ServiceSpec { placement: placed(constraints, &[]), ..image() };
     for (nodes, spec, expected) in [
         (1, image(), &[(0, 0), (0, 5), (0, 10), (0, 20), (0, 40), (0, 80), (0, 80)][..]),
         (3, image(), &[(0, 0), (1, 5), (2, 10), (0, 20), (1, 40)]),
-        (3, only(&["node.hostname==host-1"]), &[(1, 0), (1, 5), (1, 10)]),
-        (3, only(&["node.hostname!=host-1"]), &[(0, 0), (2, 5), (0, 10)]),
+        (3, constrained(&["node.hostname==host-1"]), &[(1, 0), (1, 5), (1, 10)]),
+        (3, constrained(&["node.hostname!=host-1"]), &[(0, 0), (2, 5), (0, 10)]),
     ] {
-        let mut found = tries(Bench::with_engines(nodes, spec.clone()), expected.len());
+        let mut actual = tries(Bench::with_engines(nodes, spec.clone()), expected.len());
         // The order among equivalent nodes does not matter here.
-        let order: Vec<_> = found.iter().map(|(node, _)| *node).collect();
+        let order: Vec<_> = actual.iter().map(|(node, _)| *node).collect();
         if nodes > 1 && spec.placement.constraints.is_empty() {
-            for (node, _) in &mut found {
-                *node = u8::try_from(order.iter().position(|one| one == node).unwrap()).unwrap();
+            for (node, _) in &mut actual {
+                *node = u8::try_from(order.iter().position(|other| other == node).unwrap()).unwrap();
             }
         }
-        assert_eq!(found, expected, "{nodes} nodes, {:?}", spec.placement.constraints);
+        assert_eq!(actual, expected, "{nodes} nodes, {:?}", spec.placement.constraints);
     }
 }
 
 #[test]
 fn repeatedly_rejecting_node_is_temporarily_avoided() {
-    for (rejected, started_since, waits_secs, is_avoided) in
+    for (rejected, started_since, wait_secs, is_avoided) in
         [(2, false, 0, false), (3, false, 0, true), (3, true, 0, false), (3, false, 301, false)]
     {
         let placement = placed(&["node.hostname==host-1"], &[]);
@@ -103,7 +103,7 @@ fn repeatedly_rejecting_node_is_temporarily_avoided() {
             replicas: 9,
             ..image()
         };
-        let now = (12 + waits_secs) * SECOND;
+        let now = (12 + wait_secs) * SECOND;
         for (id, spec) in [(7, busy), (8, next)] {
             let id = ServiceId::from_entropy([id; 17]);
             bench.apply(now, Action::Service(ServiceAction::Create(id, Box::new(spec))));
@@ -111,7 +111,7 @@ fn repeatedly_rejecting_node_is_temporarily_avoided() {
         }
         let next = bench.state.tasks().of_service(ServiceId::from_entropy([8; 17])).next().unwrap();
         let expected = if is_avoided { node_id(0) } else { node_id(1) };
-        assert_eq!(next.node, expected, "{rejected} {started_since} {waits_secs}");
+        assert_eq!(next.node, expected, "{rejected} {started_since} {wait_secs}");
     }
 }
 
@@ -134,8 +134,8 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     bench.engine(1, since);
     bench.update(4 * SECOND, |spec| ServiceSpec { replicas: 5, ..spec });
     bench.converge(4 * SECOND);
-    let why = "no suitable node (the Docker Engine is not responding on 2 nodes)";
-    assert_eq!(bench.obstacle().as_deref(), Some(why));
+    let reason = "no suitable node (the Docker Engine is not responding on 2 nodes)";
+    assert_eq!(bench.obstacle().as_deref(), Some(reason));
     // A service that runs a command does not need a Docker Engine.
     let id = ServiceId::from_entropy([8; 17]);
     let command = ServiceSpec { replicas: 2, ..spec("command") };
@@ -160,8 +160,8 @@ fn global_service_reports_waiting_for_an_engine() {
     assert_eq!(bench.spread(NODES), [1, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!(wanted_tasks(&bench.state, service), 3);
-    let why = "no suitable node (the Docker Engine is not responding on 1 node)";
-    assert_eq!(bench.obstacle().as_deref(), Some(why));
+    let reason = "no suitable node (the Docker Engine is not responding on 1 node)";
+    assert_eq!(bench.obstacle().as_deref(), Some(reason));
     bench.engine(1, None);
     bench.converge(61 * SECOND);
     assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));

@@ -15,11 +15,11 @@ use crate::state::command::{
 impl Bench {
     /// Has every reachable node start and stop its tasks as assigned, then runs the scheduler.
     pub(super) fn turn(&mut self, ns: u64) -> Plan {
-        let heard = |task: &&Arc<Task>| {
+        let is_reachable = |task: &&Arc<Task>| {
             self.state.node(task.node).is_some_and(|node| node.status == NodeStatus::Ready)
         };
         let live = self.state.tasks().iter().filter(|task| !task.status.state.has_ended());
-        let assigned = live.filter(heard).filter_map(|task| {
+        let assigned = live.filter(is_reachable).filter_map(|task| {
             let state = task.status.state;
             let desired = task.desired;
             let next = if desired > TaskState::Running { TaskState::Shutdown } else { desired };
@@ -72,16 +72,16 @@ impl Bench {
 
     /// Returns the number of running tasks on each node.
     pub(super) fn spread(&self, nodes: u8) -> Vec<usize> {
-        let running = |task: &&Arc<Task>| task.status.state == TaskState::Running;
-        let on = |n| self.state.tasks().on_node(node_id(n)).filter(running).count();
-        (0..nodes).map(on).collect()
+        let is_running = |task: &&Arc<Task>| task.status.state == TaskState::Running;
+        let count_on = |n| self.state.tasks().on_node(node_id(n)).filter(is_running).count();
+        (0..nodes).map(count_on).collect()
     }
 
     /// Returns the numbers of running tasks with the current spec and with an older one.
     fn versions(&self) -> (usize, usize) {
-        let now = self.state.services().get(Self::service().object()).unwrap().spec_index;
-        let running = self.state.tasks().iter().filter(|t| t.status.state == TaskState::Running);
-        let (new, old): (Vec<_>, Vec<_>) = running.partition(|task| task.spec_index == now);
+        let current = self.state.services().get(Self::service().object()).unwrap().spec_index;
+        let running = self.state.tasks().iter().filter(|task| task.status.state == TaskState::Running);
+        let (new, old): (Vec<_>, Vec<_>) = running.partition(|task| task.spec_index == current);
         (new.len(), old.len())
     }
 
@@ -97,8 +97,8 @@ pub(super) fn replicated(replicas: u64) -> ServiceSpec {
 }
 
 pub(super) fn placed(constraints: &[&str], preferences: &[&str]) -> Placement {
-    let own = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-    Placement::parse(&own(constraints), &own(preferences)).unwrap()
+    let to_strings = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+    Placement::parse(&to_strings(constraints), &to_strings(preferences)).unwrap()
 }
 
 pub(super) fn renamed(spec: ServiceSpec, command: &str) -> ServiceSpec {
@@ -140,8 +140,8 @@ fn placement_follows_constraints_and_preferences() {
     assert_eq!(bench.versions(), (6, 0), "the other tasks are untouched");
     bench.update(2, |spec| ServiceSpec { placement: placed(&["node.id==x"], &[]), ..spec });
     bench.converge(2);
-    let left: usize = bench.spread(4).iter().sum();
-    assert_eq!(left, 5, "with no suitable node, one slot waits and the others keep running");
+    let running: usize = bench.spread(4).iter().sum();
+    assert_eq!(running, 5, "with no suitable node, one slot waits and the others keep running");
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn max_replicas_per_node_is_enforced() {
     bench.converge(0);
     assert_eq!(bench.spread(2), [1, 1]);
     let service = bench.state.services().iter().next().unwrap();
-    let why = obstacle(&bench.state, service);
+    let reason = obstacle(&bench.state, service);
     let expected = "no suitable node (max replicas per node limit exceed on 2 nodes)";
-    assert_eq!(why.as_deref(), Some(expected));
+    assert_eq!(reason.as_deref(), Some(expected));
     bench.update(1, |spec| ServiceSpec { replicas: 2, ..spec });
     let service = bench.state.services().iter().next().unwrap();
     assert_eq!(obstacle(&bench.state, service), None);
@@ -177,13 +177,13 @@ fn tasks_on_lost_nodes_are_replaced_and_later_stopped() {
     // A node that never comes back is abandoned after a day.
     bench.set_node_status(17 * SECOND, 0, NodeStatus::Down);
     bench.converge(17 * SECOND);
-    let lost = |bench: &Bench| {
+    let task_states = |bench: &Bench| {
         let tasks = bench.state.tasks().on_node(node_id(0));
         tasks.map(|task| task.status.state).collect::<Vec<_>>()
     };
-    assert_eq!(lost(&bench)[0], TaskState::Running);
+    assert_eq!(task_states(&bench)[0], TaskState::Running);
     bench.converge((17 + 86_400) * SECOND);
-    assert_eq!(lost(&bench)[0], TaskState::Orphaned);
+    assert_eq!(task_states(&bench)[0], TaskState::Orphaned);
 }
 
 #[test]
@@ -211,14 +211,14 @@ fn global_service_runs_one_task_per_suitable_node() {
 
 /// Returns the numbers of new and old running tasks after each turn.
 fn turns(bench: &mut Bench, ns: u64) -> Vec<(usize, usize)> {
-    let mut seen = Vec::new();
+    let mut counts = Vec::new();
     loop {
         let before = bench.index;
         bench.turn(ns);
         if bench.index == before {
-            return seen;
+            return counts;
         }
-        seen.push(bench.versions());
+        counts.push(bench.versions());
     }
 }
 
@@ -236,9 +236,9 @@ fn update_respects_parallelism_and_order() {
         bench.converge(0);
         bench.update(1, |spec| renamed(spec, "other"));
         bench.settle(1);
-        let mut seen = turns(&mut bench, 2);
-        seen.dedup();
-        assert_eq!(seen, expected, "{parallelism} {order:?}");
+        let mut counts = turns(&mut bench, 2);
+        counts.dedup();
+        assert_eq!(counts, expected, "{parallelism} {order:?}");
         assert_eq!(
             bench.progress().0,
             Progress::Running,
@@ -266,10 +266,10 @@ fn update_waits_for_its_delay_between_slots() {
 fn failed_task_triggers_the_update_failure_action() {
     use FailureAction::{Continue, Pause, Rollback};
     let paused = "update paused due to failure or early termination of task ";
-    let back = "update rolled back due to failure or early termination of task ";
+    let rolled_back = "update rolled back due to failure or early termination of task ";
     for (on_failure, permille, progress, message, versions) in [
         (Pause, 0, Progress::Paused, paused, (0, 3)),
-        (Rollback, 0, Progress::Running, back, (3, 0)),
+        (Rollback, 0, Progress::Running, rolled_back, (3, 0)),
         (Continue, 0, Progress::Running, "", (0, 3)),
         (Pause, 250, Progress::Running, "", (0, 3)),
     ] {
@@ -283,9 +283,9 @@ fn failed_task_triggers_the_update_failure_action() {
         let new = bench.state.tasks().iter().find(|task| task.spec_index > 0).unwrap().id;
         bench.report(3, new, TaskState::Failed);
         bench.settle(3);
-        let said = bench.progress();
-        assert_eq!(said.0, progress, "{on_failure:?}");
-        assert!(said.1.starts_with(message), "{on_failure:?}: {said:?}");
+        let actual = bench.progress();
+        assert_eq!(actual.0, progress, "{on_failure:?}");
+        assert!(actual.1.starts_with(message), "{on_failure:?}: {actual:?}");
         assert_eq!(bench.versions(), versions, "{on_failure:?} {permille}");
         if on_failure == Rollback {
             bench.converge(10 * SECOND);
@@ -353,15 +353,15 @@ fn manual_rollback_toggles_specs_without_needless_restarts() {
     let mut bench = Bench::with(1, replicated(2));
     bench.converge(0);
     let first = bench.live();
-    let back = || Action::Service(ServiceAction::Rollback(Bench::service(), None));
-    let refused = bench.apply(1, back());
+    let rollback = || Action::Service(ServiceAction::Rollback(Bench::service(), None));
+    let refused = bench.apply(1, rollback());
     let name = "web".to_owned();
     assert_eq!(refused, Outcome::Refused(crate::state::command::Refusal::NoPreviousSpec { name }));
     bench.update(1, |spec| renamed(spec, "other"));
-    assert_eq!(bench.apply(2, back()), Outcome::Done);
+    assert_eq!(bench.apply(2, rollback()), Outcome::Done);
     bench.converge(3);
     assert_eq!(bench.live(), first, "the tasks already match the restored spec");
-    bench.apply(4, back());
+    bench.apply(4, rollback());
     bench.converge(5);
     bench.converge(20 * SECOND);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
@@ -382,10 +382,10 @@ fn repeated_update_preserves_the_previous_spec() {
         (service.spec.task.command[0].clone(), previous.task.command[0].clone())
     };
     bench.update(0, |spec| with(spec, |task| task.command = vec!["second".to_owned()]));
-    let once = command(&bench);
+    let before = command(&bench);
     bench.update(SECOND, |spec| spec);
-    assert_eq!(command(&bench), once);
-    assert_ne!(once.0, once.1);
+    assert_eq!(command(&bench), before);
+    assert_ne!(before.0, before.1);
 }
 
 #[test]
@@ -408,9 +408,9 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     bench.apply(0, Action::Node(NodeAction::Report(vec![(node_id(7), NodeStatus::Ready)])));
     let Node { id, addr, hostname, engine_version, .. } = first;
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let place =
+    let description =
         ManagerDescription { addr, hostname, engine_version, level: Level::known(), machine };
-    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     bench.apply(0, create_secret(5, "a"));
     let secret = grant(ObjectId::from_entropy([5; 17]), "a", "x");
     bench.update(0, |spec| {
@@ -423,9 +423,9 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     let tasks = |bench: &Bench| {
         let live =
             bench.live().into_iter().map(|id| Arc::clone(bench.state.tasks().get(id).unwrap()));
-        let (engines, ours): (Vec<_>, Vec<_>) = live.partition(|task| task.node == node_id(7));
-        let [on_engine, own] = [&engines[..], &ours[..]].map(|tasks| (tasks[0].id, tasks.len()));
-        (on_engine, own, engines[0].held[0].version)
+        let (engines, native): (Vec<_>, Vec<_>) = live.partition(|task| task.node == node_id(7));
+        let [on_engine, on_native] = [&engines[..], &native[..]].map(|tasks| (tasks[0].id, tasks.len()));
+        (on_engine, on_native, engines[0].held[0].version)
     };
     let before = tasks(&bench);
     assert!(depends_on_values(&bench.state), "the scheduler must react to new values");
@@ -443,9 +443,9 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     // to another.
     bench.apply(21 * SECOND, rotate(vec![new_version(5, 3)]));
     let object = ObjectId::from_entropy([5; 17]);
-    let back = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object]));
-    bench.apply(22 * SECOND, back);
-    let own = after.1.0;
+    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object]));
+    bench.apply(22 * SECOND, rollback);
+    let native_task = after.1.0;
     let seen = 1_000;
     let at = Timestamp::from_nanos(23 * SECOND);
     let status = TaskStatus {
@@ -456,10 +456,10 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
         container: None,
     };
     let held = Some(vec![HeldVersion::new(object, 2)]);
-    let reports = vec![TaskReport { task: own, status, held, seen }];
+    let reports = vec![TaskReport { task: native_task, status, held, seen }];
     bench.apply(23 * SECOND, Action::Service(ServiceAction::ReportTasks(id, reports)));
-    let gone = DestroyVersion { id: object, number: 3, is_forced: false };
+    let destroy_args = DestroyVersion { id: object, number: 3, is_forced: false };
     let destroyed =
-        bench.apply(24 * SECOND, Action::Secret(SecretAction::DestroyVersion(Class::Secret, gone)));
+        bench.apply(24 * SECOND, Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy_args)));
     assert_eq!(destroyed, Outcome::Done);
 }

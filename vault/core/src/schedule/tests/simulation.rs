@@ -28,10 +28,10 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         (0..4_u8).prop_map(Event::Command),
         (0..6_u8).prop_map(Event::Scale),
-        (0..3_u8, any::<bool>(), 0..3_u8).prop_map(|(p, first, on)| Event::Rules(p, first, on)),
+        (0..3_u8, any::<bool>(), 0..3_u8).prop_map(|(limit, starts_first, action)| Event::Rules(limit, starts_first, action)),
         (0..NODES, 0..3_u8).prop_map(|(n, to)| Event::Availability(n, to)),
-        (0..NODES, any::<bool>()).prop_map(|(n, is_heard)| Event::Reachable(n, is_heard)),
-        (any::<u8>(), any::<bool>()).prop_map(|(n, well)| Event::End(n, well)),
+        (0..NODES, any::<bool>()).prop_map(|(n, is_up)| Event::Reachable(n, is_up)),
+        (any::<u8>(), any::<bool>()).prop_map(|(n, succeeds)| Event::End(n, succeeds)),
         Just(Event::Turn),
         Just(Event::Turn),
         (1..9_u8).prop_map(Event::Wait),
@@ -54,19 +54,19 @@ fn apply_event(bench: &mut Bench, now: &mut u64, event: &Event) {
             let update = UpdateRules { parallelism, on_failure, order, ..UpdateRules::default() };
             ServiceSpec { update, ..spec }
         }),
-        Event::Availability(n, to) => {
-            let all = [Availability::Active, Availability::Pause, Availability::Drain];
-            bench.node(*n, all[usize::from(*to)]);
+        Event::Availability(n, index) => {
+            let options = [Availability::Active, Availability::Pause, Availability::Drain];
+            bench.node(*n, options[usize::from(*index)]);
         }
-        Event::Reachable(n, is_heard) => {
-            let status = if *is_heard { NodeStatus::Ready } else { NodeStatus::Down };
+        Event::Reachable(n, is_up) => {
+            let status = if *is_up { NodeStatus::Ready } else { NodeStatus::Down };
             bench.set_node_status(*now, *n, status);
         }
-        Event::End(n, well) => {
-            let live = bench.state.tasks().iter().filter(|t| !t.status.state.has_ended());
+        Event::End(n, succeeds) => {
+            let live = bench.state.tasks().iter().filter(|task| !task.status.state.has_ended());
             let live: Vec<_> = live.map(|task| task.id).collect();
             if !live.is_empty() {
-                let state = if *well { TaskState::Complete } else { TaskState::Failed };
+                let state = if *succeeds { TaskState::Complete } else { TaskState::Failed };
                 bench.report(*now, live[usize::from(*n) % live.len()], state);
             }
         }
@@ -81,8 +81,8 @@ fn apply_event(bench: &mut Bench, now: &mut u64, event: &Event) {
 fn invariant_at_most_two_live_tasks_per_slot(bench: &Bench) {
     let mut slots: BTreeMap<u64, usize> = BTreeMap::new();
     for task in bench.state.tasks().iter() {
-        let stays = task.desired == TaskState::Running && !task.status.state.has_ended();
-        *slots.entry(task.slot).or_default() += usize::from(stays);
+        let is_live = task.desired == TaskState::Running && !task.status.state.has_ended();
+        *slots.entry(task.slot).or_default() += usize::from(is_live);
     }
     assert!(slots.values().all(|count| *count <= 2), "{slots:?}");
 }
@@ -99,13 +99,13 @@ fn invariant_the_history_is_bounded(bench: &Bench) {
 /// in its own slot, and all must use the current spec unless the update is paused.
 fn invariant_running_tasks_match_the_spec(bench: &Bench) {
     let service = bench.state.services().get(Bench::service().object()).unwrap();
-    let running = bench.state.tasks().iter().filter(|t| t.status.state == TaskState::Running);
+    let running = bench.state.tasks().iter().filter(|task| task.status.state == TaskState::Running);
     let running: Vec<_> = running.collect();
     let mut slots: Vec<_> = running.iter().map(|task| task.slot).collect();
     slots.sort_unstable();
     assert_eq!(slots, (1..=service.spec.replicas).collect::<Vec<_>>(), "{service:?}");
     let is_paused =
-        service.update.as_ref().is_some_and(|one| one.progress == crate::service::Progress::Paused);
+        service.update.as_ref().is_some_and(|update| update.progress == crate::service::Progress::Paused);
     let is_new = |task: &&Arc<Task>| task.spec_index == service.spec_index;
     assert!(is_paused || running.iter().all(is_new), "{:?} {running:?}", service.update);
 }

@@ -23,8 +23,8 @@ fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let first = Node::clone(bench.state.nodes().next().unwrap());
     let Node { id, addr, hostname, engine_version, .. } = first.clone();
     let machine = Some(machine("b"));
-    let place = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
-    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
+    let description = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     let worker = node_id(1);
     let pins = vec![KeyPin([2; 32])];
     let machine = claimed;
@@ -46,7 +46,7 @@ fn web(n: u8) -> ServiceId {
 fn worker_cannot_attract_secrets_with_self_reported_labels() {
     let spread = placed(&[], &["spread=engine.labels.rack"]);
     let service = reading(ServiceSpec { placement: spread, ..spec("web") });
-    let won = |rack: &str| {
+    let worker_tasks = |rack: &str| {
         let (mut bench, worker) = bench(machine(rack), service.clone());
         for n in 1..8 {
             let name = ServiceName::parse(&format!("web-{n}")).unwrap();
@@ -58,14 +58,14 @@ fn worker_cannot_attract_secrets_with_self_reported_labels() {
         bench.state.tasks().on_node(worker).count()
     };
     // `a` sorts before the manager's rack, and `c` after it.
-    assert_eq!(["a", "b", "c"].map(won), [4; 3]);
+    assert_eq!(["a", "b", "c"].map(worker_tasks), [4; 3]);
 }
 
 #[test]
 fn large_service_does_not_starve_another() {
     let mut bench = Bench::with_replicas(10_000);
-    let late = ServiceSpec { name: ServiceName::parse("worker").unwrap(), ..spec("web") };
-    bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(late))));
+    let small = ServiceSpec { name: ServiceName::parse("worker").unwrap(), ..spec("web") };
+    bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(small))));
     for _ in 0..10 {
         let changes = bench.plan(0).changes;
         assert_eq!(changes.len(), TASK_CHANGES_MAX);
@@ -114,7 +114,7 @@ fn canary_decisions_do_not_take_quadratic_time() {
     use crate::state::command::{NewObject, NewVersion};
     use crate::state::tests::{new_secret, new_version};
     let id = |number: u16| ObjectId::parse(&format!("{number:025}")).unwrap();
-    let time = |canaries: u16, services: u8| {
+    let measure = |canaries: u16, services: u8| {
         let mut bench = Bench::with_replicas(0);
         let secret = |number| NewObject { id: id(number), ..new_secret(0, &format!("s{number}")) };
         bench.apply(
@@ -140,18 +140,18 @@ fn canary_decisions_do_not_take_quadratic_time() {
         );
         assert_eq!(bench.state.canaries(Class::Secret).count(), usize::from(canaries));
         assert_eq!(bench.state.services().iter().count(), usize::from(services) + 1);
-        let once = |_| {
-            let begun = std::time::Instant::now();
+        let run_once = |_| {
+            let start = std::time::Instant::now();
             crate::secret::canary_timers::decide(
                 &bench.state,
                 Timestamp::default(),
                 &mut <_>::default(),
             );
-            begun.elapsed()
+            start.elapsed()
         };
-        (0..5).map(once).min().unwrap()
+        (0..5).map(run_once).min().unwrap()
     };
-    let apart = time(2_000, 0) + time(1, 8);
-    let together = time(2_000, 8);
-    assert!(together < 10 * apart, "{together:?} combined, {apart:?} separately");
+    let separate = measure(2_000, 0) + measure(1, 8);
+    let combined = measure(2_000, 8);
+    assert!(combined < 10 * separate, "{combined:?} combined, {separate:?} separately");
 }

@@ -11,12 +11,12 @@ const SHORT: &str = "short";
 
 impl Bench {
     fn trouble(&self, secs: u64) -> &'static str {
-        let found = troubles(&self.state, Timestamp::from_nanos(secs * SECOND));
-        match (found.crashing.len(), found.short.len()) {
+        let problems = troubles(&self.state, Timestamp::from_nanos(secs * SECOND));
+        match (problems.crashing.len(), problems.short.len()) {
             (0, 0) => FINE,
             (1, 0) => CRASHING,
             (0, 1) => SHORT,
-            _ => panic!("{found:?}"),
+            _ => panic!("{problems:?}"),
         }
     }
 
@@ -30,10 +30,10 @@ impl Bench {
 
     /// Runs `count` tasks in a row, each for `run_secs`. Returns the time at which the next task is
     /// due, in seconds.
-    fn runs(&mut self, count: usize, run_secs: u64, end: TaskState) -> u64 {
+    fn runs(&mut self, count: usize, run_secs: u64, exit_state: TaskState) -> u64 {
         (0..count).fold(0, |secs, _| {
             let task = self.start(secs);
-            self.report((secs + run_secs) * SECOND, task, end);
+            self.report((secs + run_secs) * SECOND, task, exit_state);
             secs + run_secs + 5
         })
     }
@@ -45,7 +45,7 @@ fn with_another_command(spec: ServiceSpec) -> ServiceSpec {
 
 #[test]
 fn three_consecutive_quick_failures_are_a_crash_loop() {
-    for (count, run_secs, end, expected) in [
+    for (count, run_secs, exit_state, expected) in [
         (2, 1, TaskState::Failed, FINE),
         (3, 1, TaskState::Failed, CRASHING),
         (9, 1, TaskState::Failed, CRASHING),
@@ -54,8 +54,8 @@ fn three_consecutive_quick_failures_are_a_crash_loop() {
         (3, 1, TaskState::Shutdown, FINE),
     ] {
         let mut bench = Bench::with_replicas(1);
-        let secs = bench.runs(count, run_secs, end);
-        assert_eq!(bench.trouble(secs), expected, "{count} runs of {run_secs} s, {end:?}");
+        let secs = bench.runs(count, run_secs, exit_state);
+        assert_eq!(bench.trouble(secs), expected, "{count} runs of {run_secs} s, {exit_state:?}");
     }
 }
 
@@ -64,16 +64,16 @@ fn crash_loop_clears_after_stable_minute_or_update() {
     let mut bench = Bench::with_replicas(1);
     let secs = bench.runs(3, 1, TaskState::Failed);
     bench.start(secs);
-    assert_eq!([59, 60].map(|later| bench.trouble(secs + later)), [CRASHING, FINE]);
+    assert_eq!([59, 60].map(|offset| bench.trouble(secs + offset)), [CRASHING, FINE]);
     bench.update(secs * SECOND, with_another_command);
     assert_eq!(bench.trouble(secs), FINE);
 }
 
 #[test]
 fn unschedulable_tasks_are_reported_sooner_than_slow_starts() {
-    let nowhere = ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
+    let unschedulable = ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
     for (service, expected) in [
-        (nowhere, [FINE, SHORT, SHORT]),
+        (unschedulable, [FINE, SHORT, SHORT]),
         (spec("web"), [FINE, FINE, SHORT]),
         (ServiceSpec { mode: Mode::Global, ..spec("web") }, [FINE, FINE, SHORT]),
         (ServiceSpec { replicas: 0, ..spec("web") }, [FINE, FINE, FINE]),
@@ -87,21 +87,21 @@ fn unschedulable_tasks_are_reported_sooner_than_slow_starts() {
 #[test]
 fn expected_exit_is_not_reported_as_missing() {
     use RestartCondition::{Always, Never, OnFailure};
-    let usual = RestartPolicy::default();
-    for (restart, end, expected) in [
-        (RestartPolicy { condition: Never, ..usual }, TaskState::Complete, FINE),
-        (RestartPolicy { condition: Never, ..usual }, TaskState::Failed, FINE),
-        (RestartPolicy { condition: OnFailure, ..usual }, TaskState::Complete, FINE),
-        (RestartPolicy { condition: OnFailure, ..usual }, TaskState::Failed, SHORT),
+    let defaults = RestartPolicy::default();
+    for (restart, exit_state, expected) in [
+        (RestartPolicy { condition: Never, ..defaults }, TaskState::Complete, FINE),
+        (RestartPolicy { condition: Never, ..defaults }, TaskState::Failed, FINE),
+        (RestartPolicy { condition: OnFailure, ..defaults }, TaskState::Complete, FINE),
+        (RestartPolicy { condition: OnFailure, ..defaults }, TaskState::Failed, SHORT),
         (
-            RestartPolicy { condition: Always, delay_ns: 3_600 * SECOND, ..usual },
+            RestartPolicy { condition: Always, delay_ns: 3_600 * SECOND, ..defaults },
             TaskState::Complete,
             FINE,
         ),
     ] {
         let mut bench = Bench::with(1, ServiceSpec { restart, ..spec("web") });
-        bench.runs(1, 1, end);
-        assert_eq!(bench.trouble(3_600), expected, "{restart:?} {end:?}");
+        bench.runs(1, 1, exit_state);
+        assert_eq!(bench.trouble(3_600), expected, "{restart:?} {exit_state:?}");
     }
 }
 

@@ -23,14 +23,14 @@ const HIDDEN: &str = "(hidden from you)";
 impl Rights {
     /// Redacts the names of services that the caller may not see from a rejection.
     pub(in crate::state) fn redact(&self, mut refusal: Refusal) -> Refusal {
-        let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
+        let is_visible = |name: &str| self.may(Verb::See, Kind::Service, name);
         if let Refusal::InUse { services, .. } | Refusal::BreaksGrants { services, .. } =
             &mut refusal
         {
             self.hide_services(services);
         }
         if let Refusal::VersionHeld { holders, .. } = &mut refusal {
-            for holder in holders.iter_mut().filter(|holder| !is_seen(&holder.service)) {
+            for holder in holders.iter_mut().filter(|holder| !is_visible(&holder.service)) {
                 HIDDEN.clone_into(&mut holder.service);
             }
         }
@@ -113,8 +113,8 @@ impl State {
         let needs = self.needs(action, now);
         // Check the right on the object first, so that no other error reveals a hidden object.
         let mut needs = needs.iter().peekable();
-        if let Some(own) = needs.next_if(|need| need.kind != Kind::Cluster) {
-            rights.require(own)?;
+        if let Some(object_right) = needs.next_if(|need| need.kind != Kind::Cluster) {
+            rights.require(object_right)?;
         }
         self.refuse_without_root(rights, action)?;
         Ok(needs.try_for_each(|need| rights.require(need))?)
@@ -153,7 +153,7 @@ impl State {
         let binding = needs.first().and_then(|need| rights.binding_for(need));
         if let Action::Access(PolicyChange::Request(step)) = action {
             let (detail, note) = self.policy.describe_request(step);
-            return Attribution::of(rights, binding, detail).map(|one| Attribution { note, ..one });
+            return Attribution::of(rights, binding, detail).map(|attribution| Attribution { note, ..attribution });
         }
         Attribution::of(rights, binding, detail)
     }
@@ -163,10 +163,10 @@ impl State {
     fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
         match self.root_only(action) {
             Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),
-            Some(what) if rights.identity().is_some() => Err(RefusalKind::Denied
-                .because(format!("only root and admins over '*' may {what}"))
+            Some(operation) if rights.identity().is_some() => Err(RefusalKind::Denied
+                .because(format!("only root and admins over '*' may {operation}"))
                 .into()),
-            Some(what) => Err(Refusal::RootOnly { what }),
+            Some(operation) => Err(Refusal::RootOnly { what: operation }),
             None => Ok(()),
         }
     }
@@ -181,13 +181,13 @@ impl State {
     /// Describes the part of an action that requires root, if any: adding or removing a manager,
     /// changing the root CA or the unlock key, or gaining root-equivalent access to a node.
     fn root_only(&self, action: &Action) -> Option<String> {
-        let known = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
-        let what = match action {
+        let find_service = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
+        let operation = match action {
             Action::Service(ServiceAction::Create(_, spec)) => return needs_root(None, Some(spec)),
             Action::Service(ServiceAction::Update(update)) => {
-                return needs_root(known(update.id), Some(&update.spec));
+                return needs_root(find_service(update.id), Some(&update.spec));
             }
-            Action::Service(ServiceAction::Rollback(id, _)) => return needs_root(known(*id), None),
+            Action::Service(ServiceAction::Rollback(id, _)) => return needs_root(find_service(*id), None),
             Action::Node(NodeAction::Update(update)) => {
                 let is_same =
                     |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
@@ -236,6 +236,6 @@ impl State {
             | Action::Access(_)
             | Action::Audit(_) => None,
         };
-        what.map(|what| format!("{what}. Retry as root"))
+        operation.map(|operation| format!("{operation}. Retry as root"))
     }
 }

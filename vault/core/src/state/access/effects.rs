@@ -77,13 +77,13 @@ impl State {
         reader: &Rights,
         now: Timestamp,
     ) -> Effects {
-        let mut found = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
+        let mut by_change = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
         let mut pairs = 0_usize;
         for subject in subjects {
             let before = held(&self.policy, subject, now);
             let after = held(next, subject, now);
-            let compared = if before == after { 1 } else { after.len().max(1) };
-            pairs = pairs.saturating_add(before.len().max(1).saturating_mul(compared));
+            let comparisons = if before == after { 1 } else { after.len().max(1) };
+            pairs = pairs.saturating_add(before.len().max(1).saturating_mul(comparisons));
             if pairs > PAIRS_MAX {
                 break;
             }
@@ -93,11 +93,11 @@ impl State {
             for change in rights_difference(&after, &before, true)
                 .chain(rights_difference(&before, &after, false))
             {
-                found.entry(change).or_default().insert(subject);
+                by_change.entry(change).or_default().insert(subject);
             }
         }
-        let is_truncated = pairs > PAIRS_MAX || found.len() > EFFECTS_MAX;
-        let listed = found.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
+        let is_truncated = pairs > PAIRS_MAX || by_change.len() > EFFECTS_MAX;
+        let listed = by_change.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
             let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
             let subjects = Sample { first, count: subjects.len(), is_truncated: false };
             Effect { objects: self.objects_of(&change, reader), subjects, change }
@@ -114,8 +114,8 @@ impl State {
     ) -> Result<Vec<Effect>, AccessRefusal> {
         reader.require(&RequiredRight::of_all(Verb::See, Kind::Access))?;
         let mut bindings = held(&self.policy, subject, now);
-        bindings.retain(|one| {
-            [Verb::Read, Verb::Use].iter().any(|verb| one.role.has(*verb, Kind::Secret))
+        bindings.retain(|binding| {
+            [Verb::Read, Verb::Use].iter().any(|verb| binding.role.has(*verb, Kind::Secret))
         });
         let effect = |names| {
             let verbs = vec![Verb::Read];
@@ -135,7 +135,7 @@ impl State {
                 change,
             }
         };
-        Ok(Names::widest(bindings.into_iter().map(|one| one.names))
+        Ok(Names::widest(bindings.into_iter().map(|binding| binding.names))
             .into_iter()
             .map(effect)
             .collect())
@@ -153,24 +153,24 @@ impl State {
 }
 
 fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
-    let named = table.named_from(&Folded::of(change.names.prefix()), None);
-    let mut reached =
-        named.map(|(name, _)| name.as_str()).take_while(|name| change.names.covers(name));
+    let entries = table.named_from(&Folded::of(change.names.prefix()), None);
+    let mut covered =
+        entries.map(|(name, _)| name.as_str()).take_while(|name| change.names.covers(name));
     let is_changed = |name: &&str| !change.except.iter().any(|names| names.covers(name));
-    let counted: Vec<_> = reached.by_ref().take(COUNTED_MAX).filter(is_changed).collect();
+    let counted: Vec<_> = covered.by_ref().take(COUNTED_MAX).filter(is_changed).collect();
     let first = counted.iter().take(OBJECTS_NAMED).map(ToString::to_string).collect();
-    Sample { first, count: counted.len(), is_truncated: reached.next().is_some() }
+    Sample { first, count: counted.len(), is_truncated: covered.next().is_some() }
 }
 
 /// Returns the bindings of a subject and its groups. Each binding's expiry is capped at the time
 /// when the identity itself expires.
 fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
     let identity = policy.identity(subject.as_str());
-    let end = identity.map_or(FOREVER, |one| one.until);
-    let subjects = [subject].into_iter().chain(identity.into_iter().flat_map(|one| &one.groups));
+    let end = identity.map_or(FOREVER, |identity| identity.until);
+    let subjects = [subject].into_iter().chain(identity.into_iter().flat_map(|identity| &identity.groups));
     let bindings = subjects.flat_map(|name| policy.bindings_of(name.as_str()));
-    let capped = bindings.map(|one| Binding { until: one.until.min(end), ..one.clone() });
-    capped.filter(|one| now < one.until).collect()
+    let capped = bindings.map(|binding| Binding { until: binding.until.min(end), ..binding.clone() });
+    capped.filter(|binding| now < binding.until).collect()
 }
 
 /// Returns the rights that `these` grant and `others` do not.
@@ -179,41 +179,41 @@ fn rights_difference<'a>(
     others: &'a [Binding],
     is_gain: bool,
 ) -> impl Iterator<Item = RightChange> + 'a {
-    let new = these.iter().filter(|one| !others.contains(one));
-    new.flat_map(move |one| {
-        Kind::ALL.iter().flat_map(move |kind| on_kind(one, *kind, others, is_gain))
+    let added = these.iter().filter(|binding| !others.contains(binding));
+    added.flat_map(move |binding| {
+        Kind::ALL.iter().flat_map(move |kind| on_kind(binding, *kind, others, is_gain))
     })
 }
 
-fn on_kind(one: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
-    let names = one.names.as_str();
+fn on_kind(binding: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
+    let names = binding.names.as_str();
     // Leave out the right to see nodes and the cluster. Almost every role has it, so it would
     // clutter every plan.
-    let is_told =
-        |verb: &Verb| one.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
+    let is_reported =
+        |verb: &Verb| binding.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
     let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
-    for verb in Verb::ALL.iter().copied().filter(is_told) {
+    for verb in Verb::ALL.iter().copied().filter(is_reported) {
         let covering = others.iter().filter(|other| other.allows(verb, kind, names));
         let from = match covering.max_by_key(|other| other.until) {
-            Some(other) if other.until >= one.until => continue,
-            Some(other) if other.names == one.names => Some(other.until),
+            Some(other) if other.until >= binding.until => continue,
+            Some(other) if other.names == binding.names => Some(other.until),
             Some(_) => Some(FOREVER),
             None => None,
         };
         by_start.entry(from).or_default().push(verb);
     }
-    let change = |(from, verbs): (_, Vec<Verb>)| {
-        let gives_all = |other: &&Binding| {
-            let own = other.names.as_str();
-            other.until >= one.until
-                && one.names.covers(own)
-                && verbs.iter().all(|verb| other.allows(*verb, kind, own))
+    let to_change = |(from, verbs): (_, Vec<Verb>)| {
+        let grants_all = |other: &&Binding| {
+            let pattern = other.names.as_str();
+            other.until >= binding.until
+                && binding.names.covers(pattern)
+                && verbs.iter().all(|verb| other.allows(*verb, kind, pattern))
         };
         let except: BTreeSet<_> =
-            others.iter().filter(gives_all).map(|other| other.names.clone()).collect();
+            others.iter().filter(grants_all).map(|other| other.names.clone()).collect();
         let except = except.into_iter().collect();
-        let names = one.names.clone();
-        RightChange { is_gain, names, kind, verbs, except, from, until: one.until }
+        let names = binding.names.clone();
+        RightChange { is_gain, names, kind, verbs, except, from, until: binding.until }
     };
-    by_start.into_iter().map(change).collect()
+    by_start.into_iter().map(to_change).collect()
 }

@@ -64,16 +64,16 @@ impl State {
             scope = rights.visible(Kind::Access);
         }
         let mut facts = self.facts(rights, &scope, now)?;
-        self.omit_oidc_identities(&mut facts, |one| {
-            let mut bindings = self.policy.bindings_of(one.name.as_str()).iter();
-            one.until != FOREVER || !one.groups.is_empty() || bindings.any(|own| now < own.until)
+        self.omit_oidc_identities(&mut facts, |identity| {
+            let mut bindings = self.policy.bindings_of(identity.name.as_str()).iter();
+            identity.until != FOREVER || !identity.groups.is_empty() || bindings.any(|binding| now < binding.until)
         });
         let with_members: BTreeSet<_> =
-            self.policy.identities().flat_map(|one| &one.groups).collect();
-        let said = facts
+            self.policy.identities().flat_map(|identity| &identity.groups).collect();
+        let exported = facts
             .iter()
             .filter(|(fact, _)| !matches!(fact, Fact::Group(name) if with_members.contains(name)));
-        let mut lines: Vec<_> = said.map(|(fact, until)| self.line_of(fact, *until)).collect();
+        let mut lines: Vec<_> = exported.map(|(fact, until)| self.line_of(fact, *until)).collect();
         lines.sort();
         Ok((scope, lines))
     }
@@ -108,18 +108,18 @@ impl State {
             return Err(too_large(changes.len()));
         }
         let built_in = SubjectName::built_in();
-        let identities = self.policy.identities().chain(next.identities()).map(|one| &one.name);
+        let identities = self.policy.identities().chain(next.identities()).map(|identity| &identity.name);
         let subjects: BTreeSet<_> = identities
             .chain(&built_in)
             .chain(self.policy.provider_groups())
             .chain(next.provider_groups())
             .collect();
         let effects = self.effects(&next, subjects, &rights, now);
-        notes.extend(differences.iter().filter_map(|one| self.note_on_login(one, &next, now)));
-        let manages =
+        notes.extend(differences.iter().filter_map(|difference| self.note_on_login(difference, &next, now)));
+        let can_manage =
             |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
-        if manages(&rights)
-            && !manages(&Self { policy: Arc::new(next), ..self.clone() }.rights(actor, now))
+        if can_manage(&rights)
+            && !can_manage(&Self { policy: Arc::new(next), ..self.clone() }.rights(actor, now))
         {
             notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
         }
@@ -150,42 +150,42 @@ impl State {
         now: Timestamp,
     ) -> Result<(Vec<Difference>, Vec<String>), AccessRefusal> {
         let mut present = self.facts(rights, &file.scope, now)?;
-        let mut wanted = file.facts.clone();
-        if wanted.is_empty() && file.scope.is_empty() && !present.is_empty() {
+        let mut desired = file.facts.clone();
+        if desired.is_empty() && file.scope.is_empty() && !present.is_empty() {
             return Err(RefusalKind::Invalid.because(
                 "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
             ));
         }
-        self.omit_oidc_identities(&mut present, |one| {
-            wanted.contains_key(&Fact::Identity(one.name.clone()))
+        self.omit_oidc_identities(&mut present, |identity| {
+            desired.contains_key(&Fact::Identity(identity.name.clone()))
         });
         for user in &file.users {
-            wanted.insert(
+            desired.insert(
                 self.fact_of_user(user, &present)?,
                 Declaration { line: user.line, until: FOREVER },
             );
         }
-        let mut coming = Vec::new();
+        let mut additions = Vec::new();
         let mut notes = Vec::new();
-        for (fact, said) in wanted {
+        for (fact, declaration) in desired {
             // Times in a file have a resolution of one second.
-            if present.get(&fact).is_some_and(|until| until.secs() == said.until.secs()) {
+            if present.get(&fact).is_some_and(|until| until.secs() == declaration.until.secs()) {
                 present.remove(&fact);
-            } else if said.until <= now && matches!(fact, Fact::Grant(..)) {
+            } else if declaration.until <= now && matches!(fact, Fact::Grant(..)) {
                 notes.push(format!(
                     "The grant on line {} has expired and can be deleted.",
-                    said.line
+                    declaration.line
                 ));
             } else {
                 let before = present.remove(&fact);
-                coming.push((fact, before, Some(said)));
+                additions.push((fact, before, Some(declaration)));
             }
         }
         notes.truncate(LINE_NOTES_MAX);
         notes.extend(present.keys().filter_map(|fact| self.note_on_tokens(fact)));
-        let going = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
-        let all: Vec<_> = going.chain(coming).collect();
-        if all.len() > PLAN_CHANGES_MAX { Err(too_large(all.len())) } else { Ok((all, notes)) }
+        let removals = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
+        let differences: Vec<_> = removals.chain(additions).collect();
+        if differences.len() > PLAN_CHANGES_MAX { Err(too_large(differences.len())) } else { Ok((differences, notes)) }
     }
 
     /// Removes the identities that only log in through an OIDC provider from `facts`, so that the
@@ -199,11 +199,11 @@ impl State {
     ) {
         let is_by_provider =
             |login: &Login| login.issuer().is_some_and(|issuer| self.policy.is_for_people(issuer));
-        let people = self.policy.identities().filter(|one| {
-            one.logins.iter().any(is_by_provider)
-                && (one.is_suspended || one.logins.iter().all(is_by_provider))
+        let people = self.policy.identities().filter(|identity| {
+            identity.logins.iter().any(is_by_provider)
+                && (identity.is_suspended || identity.logins.iter().all(is_by_provider))
         });
-        for person in people.filter(|one| !is_named(one)) {
+        for person in people.filter(|identity| !is_named(identity)) {
             facts.remove(&Fact::Identity(person.name.clone()));
             for login in &person.logins {
                 facts.remove(&Fact::Login(person.name.clone(), login.clone()));
@@ -215,19 +215,19 @@ impl State {
     /// do not change, but anyone who has the login gains all of them.
     fn note_on_login(
         &self,
-        (fact, _, said): &Difference,
+        (fact, _, declaration): &Difference,
         next: &Policy,
         now: Timestamp,
     ) -> Option<String> {
-        let (Fact::Login(name, _), Some(said)) = (fact, said) else { return None };
+        let (Fact::Login(name, _), Some(declaration)) = (fact, declaration) else { return None };
         self.policy.identity(name.as_str())?;
         let rights = next.rights_of_subject(name, now);
         let mut roles: Vec<_> =
-            rights.bindings().map(|one| format!("{} over {}", one.role, one.names)).collect();
+            rights.bindings().map(|binding| format!("{} over {}", binding.role, binding.names)).collect();
         let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
         roles.extend((rest > 0).then(|| format!("and {rest} more")));
         let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
-        Some(format!("Anyone with the login on line {} can act as {name}: {roles}.", said.line))
+        Some(format!("Anyone with the login on line {} can act as {name}: {roles}.", declaration.line))
     }
 
     /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
@@ -270,13 +270,13 @@ impl State {
         for names in scope {
             rights.require(&RequiredRight::new(Verb::See, Kind::Access, names.as_str()))?;
         }
-        let is_within = |one: &&Binding| {
-            scope.is_empty() || scope.iter().any(|names| names.covers(one.names.as_str()))
+        let is_in_scope = |binding: &&Binding| {
+            scope.is_empty() || scope.iter().any(|names| names.covers(binding.names.as_str()))
         };
         let bindings =
-            self.policy.bindings().filter(|one| now < one.until).filter(is_within).cloned();
+            self.policy.bindings().filter(|binding| now < binding.until).filter(is_in_scope).cloned();
         let mut facts: BTreeMap<_, _> = bindings
-            .map(|one| (Fact::Grant(one.subject, one.role, one.names), one.until))
+            .map(|binding| (Fact::Grant(binding.subject, binding.role, binding.names), binding.until))
             .collect();
         if !scope.is_empty() {
             return Ok(facts);
@@ -298,12 +298,12 @@ impl State {
         Ok(facts)
     }
 
-    fn change_of_fact(&self, (fact, before, said): &Difference) -> FactChange {
+    fn change_of_fact(&self, (fact, before, declaration): &Difference) -> FactChange {
         FactChange {
             before: before.map(|until| self.line_of(fact, until)),
-            after: said.map(|said| self.line_of(fact, said.until)),
-            line: said.map(|said| said.line),
-            reduces_access: said.map(|said| said.until) < *before,
+            after: declaration.map(|declaration| self.line_of(fact, declaration.until)),
+            line: declaration.map(|declaration| declaration.line),
+            reduces_access: declaration.map(|declaration| declaration.until) < *before,
         }
     }
 
@@ -325,14 +325,14 @@ impl State {
     /// Returns the node's hostname if it is a single plain word that resolves back to the node, or
     /// else its ID.
     fn host_of(&self, id: NodeId) -> String {
-        let is_clear = |host: &String| {
+        let is_unambiguous = |host: &String| {
             host.bytes().all(|byte| byte.is_ascii_graphic())
                 && NodeId::parse(host).is_err()
-                && self.find_node(host).is_ok_and(|found| found.id == id)
+                && self.find_node(host).is_ok_and(|node| node.id == id)
         };
         self.node(id)
             .map(|node| node.hostname.clone())
-            .filter(is_clear)
+            .filter(is_unambiguous)
             .unwrap_or_else(|| id.to_string())
     }
 }
@@ -341,19 +341,19 @@ impl FactChange {
     fn with_location(&self, refusal: AccessRefusal) -> AccessRefusal {
         let text = refusal.text;
         let before = self.before.as_deref().unwrap_or_default();
-        let place =
+        let location =
             self.line.map_or_else(|| format!("removing '{before}'"), |line| format!("line {line}"));
-        refusal.kind.because(format!("{place}: {text}"))
+        refusal.kind.because(format!("{location}: {text}"))
     }
 }
 
-fn step_of((fact, _, said): &Difference, id: ObjectId) -> PolicyChange {
-    let until = said.map_or(FOREVER, |said| said.until);
-    let comes = said.is_some();
+fn step_of((fact, _, declaration): &Difference, id: ObjectId) -> PolicyChange {
+    let until = declaration.map_or(FOREVER, |declaration| declaration.until);
+    let is_declared = declaration.is_some();
     let identity = |name| IdentityChange::of(name, id);
     let step = |change| PolicyChange::Identity(Box::new(change));
     let group = |name, add, remove| PolicyChange::Group { name, add, remove };
-    match (fact.clone(), comes) {
+    match (fact.clone(), is_declared) {
         (Fact::Identity(name), true) => {
             step(IdentityChange { until: Some(until), ..identity(name) })
         }

@@ -51,25 +51,25 @@ impl State {
     fn needs_of_secret(&self, action: &SecretAction) -> Vec<RequiredRight> {
         match action {
             SecretAction::Create(class, objects) => {
-                let named = objects
+                let write_rights = objects
                     .iter()
-                    .map(|one| RequiredRight::new(Verb::Write, *class, one.name.shared()));
-                let has_driver = objects.iter().any(|one| one.driver.is_some());
-                named.chain(has_driver.then(RequiredRight::to_ask_drivers)).collect()
+                    .map(|object| RequiredRight::new(Verb::Write, *class, object.name.shared()));
+                let has_driver = objects.iter().any(|object| object.driver.is_some());
+                write_rights.chain(has_driver.then(RequiredRight::to_ask_drivers)).collect()
             }
             SecretAction::Update(class, update) => {
                 self.needs_to_update(*class, update.id, update.labels.is_some())
             }
             SecretAction::Consul(action) => vec![action.right()],
             SecretAction::Kv(action) => self.needs_of_kv(action),
-            SecretAction::Rotate(class, all) => {
-                self.needs_to_switch(*class, all.iter().map(|one| one.id))
+            SecretAction::Rotate(class, versions) => {
+                self.needs_to_switch(*class, versions.iter().map(|version| version.id))
             }
-            SecretAction::Activate(class, all, _) => {
-                self.needs_to_switch(*class, all.iter().map(|one| one.0))
+            SecretAction::Activate(class, targets, _) => {
+                self.needs_to_switch(*class, targets.iter().map(|target| target.0))
             }
             SecretAction::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),
-            SecretAction::Read(all) => all
+            SecretAction::Read(versions) => versions
                 .iter()
                 .filter_map(|(id, _)| self.need_on_value(Verb::Read, Class::Secret, *id))
                 .collect(),
@@ -84,9 +84,9 @@ impl State {
             SecretAction::Copy((id, _), copy) => {
                 self.needs_to_transfer(Transfer::Copy, *id, &copy.name)
             }
-            SecretAction::DestroyVersion(class, one) => {
-                let own = self.need_on_value(Verb::Remove, *class, one.id);
-                own.into_iter().chain(self.need_for_api_secret(one.id)).collect()
+            SecretAction::DestroyVersion(class, version) => {
+                let object_right = self.need_on_value(Verb::Remove, *class, version.id);
+                object_right.into_iter().chain(self.need_for_api_secret(version.id)).collect()
             }
             SecretAction::Rotation(action) => self.needs_of_rotation(action),
             SecretAction::EndCanary(_) => on_cluster(),
@@ -101,26 +101,26 @@ impl State {
         sets_labels: bool,
     ) -> Vec<RequiredRight> {
         let changes_request = sets_labels && self.driver(id).is_some();
-        let own = self.need_on_value(Verb::Write, class, id);
-        let own = own.into_iter().chain(self.need_for_api_secret(id));
-        own.chain(changes_request.then(RequiredRight::to_ask_drivers)).collect()
+        let object_right = self.need_on_value(Verb::Write, class, id);
+        let needs = object_right.into_iter().chain(self.need_for_api_secret(id));
+        needs.chain(changes_request.then(RequiredRight::to_ask_drivers)).collect()
     }
 
     fn needs_of_service(&self, action: &ServiceAction) -> Vec<RequiredRight> {
         match action {
             ServiceAction::Create(_, spec) => {
-                let own = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
+                let service_right = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
                 let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
-                [own].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
+                [service_right].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
             }
             ServiceAction::Update(update) => {
                 self.needs_to_change(update.id, |_| Some(&update.spec))
             }
             ServiceAction::Rollback(id, _) => {
-                self.needs_to_change(*id, |known| known.previous.as_deref())
+                self.needs_to_change(*id, |service| service.previous.as_deref())
             }
             ServiceAction::Remove(id) => Vec::from_iter(
-                self.services.get(id.object()).map(|known| on_service(Verb::Remove, known)),
+                self.services.get(id.object()).map(|service| on_service(Verb::Remove, service)),
             ),
             ServiceAction::Registration(action) => self.needs_of_registration(action),
             ServiceAction::ChangeTasks(_)
@@ -151,11 +151,11 @@ impl State {
         let objects: Vec<_> = ids.filter_map(|id| self.of_class(class).get(id)).collect();
         let mut needs: Vec<_> = objects
             .iter()
-            .filter_map(|one| self.need_on_value(Verb::Write, class, one.id))
-            .chain(objects.iter().filter_map(|one| self.need_for_api_secret(one.id)))
+            .filter_map(|object| self.need_on_value(Verb::Write, class, object.id))
+            .chain(objects.iter().filter_map(|object| self.need_for_api_secret(object.id)))
             .collect();
         let templates: BTreeSet<_> =
-            objects.iter().filter(|one| one.is_template).map(|one| one.id).collect();
+            objects.iter().filter(|object| object.is_template).map(|object| object.id).collect();
         for service in self.services.iter().take_while(|_| !templates.is_empty()) {
             let running =
                 self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
@@ -163,11 +163,11 @@ impl State {
                 running.map(|task| task.spec_index).chain([service.spec_index]).collect();
             let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
             for spec in
-                specs.filter(|spec| spec.grants.iter().any(|one| templates.contains(&one.object)))
+                specs.filter(|spec| spec.grants.iter().any(|grant| templates.contains(&grant.object)))
             {
-                let seen =
+                let required =
                     on_grants(Verb::Use, &spec.grants).chain([on_service(Verb::Read, service)]);
-                needs.extend(seen.map(|need| need.to(TO_WRITE_TEMPLATE)));
+                needs.extend(required.map(|need| need.to(TO_WRITE_TEMPLATE)));
             }
         }
         needs
@@ -181,25 +181,25 @@ impl State {
         id: ServiceId,
         next: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
     ) -> Vec<RequiredRight> {
-        let Some(known) = self.services.get(id.object()) else { return Vec::new() };
-        let mut needs = vec![on_service(Verb::Write, known)];
-        if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
-            let before = &known.spec.task.grants;
+        let Some(service) = self.services.get(id.object()) else { return Vec::new() };
+        let mut needs = vec![on_service(Verb::Write, service)];
+        if let Some(next) = next(service).filter(|next| !is_scaled_or_restarted(&service.spec, next)) {
+            let before = &service.spec.task.grants;
             let after = &next.task.grants;
             #[cfg(debug_assertions)]
             if planted::on(Bug::UseCheckedOnlyForNewGrants) {
                 let new: Vec<_> =
-                    after.iter().filter(|one| !before.contains(one)).cloned().collect();
+                    after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
             needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
-            needs.extend(on_certificates(next).chain(on_certificates(&known.spec)));
+            needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
             // Other containers can reach this one by its hostname, so changing the hostname
             // requires the same rights as joining its networks again.
             let is_renamed =
-                next.task.hostname.is_some() && next.task.hostname != known.spec.task.hostname;
-            let kept = if is_renamed { &[] } else { known.spec.task.networks() };
-            needs.extend(on_networks(kept, &next.task));
+                next.task.hostname.is_some() && next.task.hostname != service.spec.task.hostname;
+            let existing = if is_renamed { &[] } else { service.spec.task.networks() };
+            needs.extend(on_networks(existing, &next.task));
         }
         needs
     }
@@ -248,10 +248,10 @@ pub(in crate::state) fn on_certificates(spec: &ServiceSpec) -> impl Iterator<Ite
 /// Returns the rights required to attach a service to networks. A container on a network can claim
 /// any hostname there and receive passwords meant for that host, so network names are authorized
 /// like service names. Keeping an existing attachment requires no right.
-fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
-    let why = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
-    let new = task.networks().iter().filter(|one| !known.contains(one));
-    new.map(move |one| RequiredRight::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
+fn on_networks(existing: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
+    let purpose = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
+    let new = task.networks().iter().filter(|attachment| !existing.contains(attachment));
+    new.map(move |attachment| RequiredRight::new(Verb::Write, Kind::Service, attachment.network.as_str()).to(purpose))
 }
 
 /// Returns whether an update only scales the service or forces a restart.

@@ -39,16 +39,16 @@ impl State {
         next.sweep(expired_by.secs());
         if let ClientStep::Register { external_key, key, contacts } = &change.step {
             let is_open =
-                |one: &&Arc<ExternalKey>| self.acme_key_status(one, now) == KeyStatus::Open;
-            let used =
+                |key: &&Arc<ExternalKey>| self.acme_key_status(key, now) == KeyStatus::Open;
+            let binding_key =
                 self.acme.key(*external_key).filter(is_open).ok_or_else(Problem::bad_binding)?;
             next.put_key(ExternalKey {
-                uses: used.uses.saturating_add(1),
-                ..ExternalKey::clone(used)
+                uses: binding_key.uses.saturating_add(1),
+                ..ExternalKey::clone(binding_key)
             });
             next.put_account(Account {
                 id: change.account,
-                external_key: used.id,
+                external_key: binding_key.id,
                 key: unused(&next, key)?,
                 contacts: contacts.clone(),
                 is_deactivated: false,
@@ -56,7 +56,7 @@ impl State {
             });
             next.require_room(change.account)?;
         }
-        let account = next.account(change.account).filter(|one| one.key.digest() == change.signer);
+        let account = next.account(change.account).filter(|account| account.key.digest() == change.signer);
         let account = Account::clone(account.ok_or_else(no_account)?);
         let key = self.acme_key_of(&account, now)?;
         Arc::make_mut(next.spent.entry(key.id).or_default())

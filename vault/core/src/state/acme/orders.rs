@@ -39,10 +39,10 @@ impl State {
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
         // An order cannot specify a key usage, so it gets every usage that the profile allows.
         request.usage = Some(profile.usage());
-        profile.allow(&request).map_err(|why| ProblemKind::RejectedIdentifier.because(why.text))?;
+        profile.allow(&request).map_err(|refusal| ProblemKind::RejectedIdentifier.because(refusal.text))?;
         if let Some(end_secs) = order.not_after_secs {
             request.ttl_secs = Some(end_secs.saturating_sub(now.secs()));
-            let invalid = |why| ProblemKind::Malformed.because(format!("invalid notAfter: {why}"));
+            let invalid = |refusal| ProblemKind::Malformed.because(format!("invalid notAfter: {refusal}"));
             profile.allow(&request).map_err(invalid)?;
         }
         if let Some(id) = &order.replaces {
@@ -88,7 +88,7 @@ impl State {
     /// can renew a certificate whose record has expired or is missing from a restored backup.
     fn replaced(&self, id: &str, new: &CertificateRequest) -> Result<Option<Serial>, Problem> {
         let Some(old) = self.acme_certificate(id) else { return Ok(None) };
-        let (kind, why) = if old.request.holder != new.holder {
+        let (kind, reason) = if old.request.holder != new.holder {
             (ProblemKind::Unauthorized, "belongs to another account")
         } else if !old.request.names.iter().any(|name| new.names.contains(name)) {
             (ProblemKind::Malformed, "has no name in common with this order")
@@ -97,7 +97,7 @@ impl State {
         } else {
             return Ok(Some(old.serial));
         };
-        Err(kind.because(format!("the certificate in 'replaces' {why}")))
+        Err(kind.because(format!("the certificate in 'replaces' {reason}")))
     }
 
     fn acme_certificate(&self, id: &str) -> Option<&Record> {

@@ -56,7 +56,7 @@ impl State {
         };
         let payload = jws.verify(key, url)?;
         let nonce =
-            jws.nonce.as_ref().and_then(|it| Nonce::parse(it, self.acme.salt(), now.nanos()));
+            jws.nonce.as_ref().and_then(|text| Nonce::parse(text, self.acme.salt(), now.nanos()));
         let nonce = nonce.ok_or_else(Problem::bad_nonce)?;
         Ok(AcmeSender { account: account.cloned(), key: key.clone(), nonce, jws, payload })
     }
@@ -95,7 +95,7 @@ impl State {
         sender: &AcmeSender<'_>,
         contacts: Vec<String>,
         binding: Option<Binding>,
-        open: impl FnOnce(ObjectId) -> Option<Plaintext>,
+        decrypt: impl FnOnce(ObjectId) -> Option<Plaintext>,
     ) -> Result<AcmePlan, Problem> {
         let binding = binding.ok_or_else(|| {
             ProblemKind::ExternalAccountRequired
@@ -103,9 +103,9 @@ impl State {
         })?;
         // Look up the ID first, so that a client cannot make the manager decrypt a CA's key.
         let id = ObjectId::parse(&binding.key_id).ok().filter(|id| self.acme.key(*id).is_some());
-        let binds =
+        let is_bound =
             |secret: Plaintext| binding.binds(secret.expose(), &sender.key, &sender.jws.url);
-        let id = id.filter(|id| open(*id).is_some_and(binds));
+        let id = id.filter(|id| decrypt(*id).is_some_and(is_bound));
         wipe_stack();
         let external_key = id.ok_or_else(Problem::bad_binding)?;
         let step = ClientStep::Register { external_key, key: sender.key.clone(), contacts };
@@ -120,7 +120,7 @@ impl State {
         now: Timestamp,
     ) -> Result<AcmePlan, Problem> {
         use AcmePlan::{Change, Reply};
-        let find = |id| {
+        let find_order = |id| {
             let id = ObjectId::parse(id).map_err(|_| Problem::not_found())?;
             self.acme.order(account.id, id, now.secs())
         };
@@ -133,7 +133,7 @@ impl State {
                 return Err(Problem::not_found());
             }
             Operation::Account { deactivates: true, .. } => Change(ClientStep::Deactivate),
-            Operation::Account { contacts: Some(all), .. } => Change(ClientStep::SetContacts(all)),
+            Operation::Account { contacts: Some(contacts), .. } => Change(ClientStep::SetContacts(contacts)),
             Operation::Account { .. } => Reply(AcmeReply::Account(Arc::clone(account))),
             Operation::ChangeKey { account: id, old, new } => {
                 if id != account.id.as_str() || old != account.key {
@@ -144,13 +144,13 @@ impl State {
                 Change(ClientStep::ChangeKey(new))
             }
             Operation::Orders { .. } => {
-                let all = self.acme.orders_of(account.id).filter(|it| now.secs() < it.expiry_secs);
-                Reply(AcmeReply::Orders(all.map(|order| order.id).collect()))
+                let orders = self.acme.orders_of(account.id).filter(|order| now.secs() < order.expiry_secs);
+                Reply(AcmeReply::Orders(orders.map(|order| order.id).collect()))
             }
             Operation::NewOrder(contents) => Change(ClientStep::Order(new_id, contents)),
-            Operation::Order(id) => Reply(AcmeReply::Order(find(id)?)),
+            Operation::Order(id) => Reply(AcmeReply::Order(find_order(id)?)),
             Operation::Authorization { order, position, deactivates } => {
-                let order = find(order)?;
+                let order = find_order(order)?;
                 match order.contents.identifiers.get(usize::from(position)) {
                     None => return Err(Problem::not_found()),
                     Some(_) if deactivates => {
@@ -160,10 +160,10 @@ impl State {
                 }
             }
             Operation::Finalize { order, csr } => {
-                self.plan_signing(account, &*find(order)?, &csr, now)?
+                self.plan_signing(account, &*find_order(order)?, &csr, now)?
             }
             Operation::Certificate { order } => {
-                Reply(AcmeReply::Chain(find(order)?.chain.clone().ok_or_else(Problem::not_found)?))
+                Reply(AcmeReply::Chain(find_order(order)?.chain.clone().ok_or_else(Problem::not_found)?))
             }
             Operation::Revoke { certificate, reason } => {
                 let holder = Holder::Acme { key: account.external_key, account: account.id };
@@ -201,8 +201,8 @@ impl State {
         signer: &AccountKey,
         holder: Option<&Holder>,
     ) -> Result<AcmePlan, Problem> {
-        let record = Summary::of_der(certificate).and_then(|it| self.acme_record(it.serial?));
-        match record.filter(|it| it.key == signer.digest() || holder == Some(&it.request.holder)) {
+        let record = Summary::of_der(certificate).and_then(|summary| self.acme_record(summary.serial?));
+        match record.filter(|record| record.key == signer.digest() || holder == Some(&record.request.holder)) {
             None => Err(ProblemKind::Unauthorized.because(
                 "sign with the account that ordered this certificate or with the certificate's key, or use: coffer cert revoke",
             )),

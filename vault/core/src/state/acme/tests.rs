@@ -127,12 +127,12 @@ fn keys_orders_and_idle_accounts_expire() {
 #[test]
 fn order_from_a_jump_expires_on_time() {
     let (mut fixture, _, account) = with_account();
-    let right_secs = fixture.1;
+    let correct_secs = fixture.1;
     fixture.1 += 400 * ORDER_SECS;
     let order = fixture.order(account).unwrap();
-    let set_back = crate::cluster::hold::TimeChange::SetBack(Timestamp::from_secs(right_secs));
+    let set_back = crate::cluster::hold::TimeChange::SetBack(Timestamp::from_secs(correct_secs));
     fixture.0.run(fixture.0.index + 1, at(fixture.1 * SECOND, set_back.into()));
-    let is_open = |age_secs| fixture.0.acme.order(account, order, right_secs + age_secs).is_ok();
+    let is_open = |age_secs| fixture.0.acme.order(account, order, correct_secs + age_secs).is_ok();
     assert_eq!([ORDER_SECS - 1, ORDER_SECS].map(is_open), [true, false]);
 }
 

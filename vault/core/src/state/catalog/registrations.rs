@@ -21,41 +21,41 @@ impl State {
 
     /// Returns the ports that probes must avoid: the cluster's, and those of this daemon's flags.
     /// They apply to every address, because a node may have more addresses than it advertises.
-    pub fn reserved_ports(&self, own: &[u16]) -> BTreeSet<u16> {
+    pub fn reserved_ports(&self, local_ports: &[u16]) -> BTreeSet<u16> {
         let nodes = self.nodes().filter_map(|node| node.addr.parse::<SocketAddr>().ok());
         let settings = self.cluster().into_iter().map(|cluster| &cluster.settings);
-        let listeners = settings.flat_map(|it| it.api.ports());
-        nodes.map(|addr| addr.port()).chain(listeners).chain(own.iter().copied()).collect()
+        let listeners = settings.flat_map(|settings| settings.api.ports());
+        nodes.map(|addr| addr.port()).chain(listeners).chain(local_ports.iter().copied()).collect()
     }
 
     /// Rejects a registration that conflicts with the state or exceeds a limit.
     pub fn require_registrable(&self, new: &Registration) -> Result<(), AccessRefusal> {
-        let all = &self.registrations;
+        let registrations = &self.registrations;
         let name = new.spec.service.as_str();
-        let why = "register with a right that it has only through an OIDC provider's group. Grant the role to the identity itself";
-        new.owner.rights(&self.policy, self.clock).require(&to_register(new).to(why))?;
+        let purpose = "register with a right that it has only through an OIDC provider's group. Grant the role to the identity itself";
+        new.owner.rights(&self.policy, self.clock).require(&to_register(new).to(purpose))?;
         if self.services.by_name(&Folded::of(name)).is_some() {
             let text = format!("{name} is one of Coffer's services: register under another name");
             return Err(RefusalKind::Invalid.because(text));
         }
-        let replaced = all.replaced_by(new).map(|old| old.serial);
-        let kept = all.of_owner(new.owner.id).filter(|one| Some(one.serial) != replaced);
-        let own: Vec<&Registration> = kept.map(Arc::as_ref).chain([new]).collect();
-        let here = own.iter().filter(|one| one.agent == new.agent);
+        let replaced = registrations.replaced_by(new).map(|old| old.serial);
+        let retained = registrations.of_owner(new.owner.id).filter(|instance| Some(instance.serial) != replaced);
+        let owned: Vec<&Registration> = retained.map(Arc::as_ref).chain([new]).collect();
+        let on_agent = owned.iter().filter(|instance| instance.agent == new.agent);
         let mut ids = BTreeSet::new();
-        if let Some(check) = here.flat_map(|one| &one.spec.checks).find(|it| !ids.insert(&it.id)) {
+        if let Some(check) = on_agent.flat_map(|instance| &instance.spec.checks).find(|check| !ids.insert(&check.id)) {
             let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
             return Err(RefusalKind::Invalid.because(text));
         }
-        let checks = own.iter().map(|one| one.spec.checks.len()).sum();
-        let total = all.len().saturating_add(replaced.is_none().into());
-        for (count, max, what) in [
-            (own.len(), INSTANCES_PER_IDENTITY_MAX, "instances per identity"),
+        let checks = owned.iter().map(|instance| instance.spec.checks.len()).sum();
+        let total = registrations.len().saturating_add(replaced.is_none().into());
+        for (count, max, noun) in [
+            (owned.len(), INSTANCES_PER_IDENTITY_MAX, "instances per identity"),
             (checks, CHECKS_PER_IDENTITY_MAX, "checks per identity"),
             (total, INSTANCES_MAX, "registered instances"),
         ] {
             if count > max {
-                let text = format!("at most {max} {what} are allowed: deregister some first");
+                let text = format!("at most {max} {noun} are allowed: deregister some first");
                 return Err(RefusalKind::Full.because(text));
             }
         }
@@ -101,8 +101,8 @@ impl State {
 
     /// Removes the instances that have a new service's name, so that they get none of its traffic.
     pub(in crate::state) fn deregister_name(&mut self, stamp: &mut Stamp, name: &str) {
-        let named = self.registrations.named(&Folded::of(name));
-        let serials: Vec<_> = named.map(|one| one.serial).collect();
+        let instances = self.registrations.named(&Folded::of(name));
+        let serials: Vec<_> = instances.map(|instance| instance.serial).collect();
         self.deregister(stamp, &serials);
     }
 
@@ -111,7 +111,7 @@ impl State {
         let Some(first) = removed.next() else { return };
         stamp.audit(match removed.count() {
             0 => format!("deregistered {first}"),
-            more => format!("deregistered {first}, and {more} more"),
+            count => format!("deregistered {first}, and {count} more"),
         });
         self.catalog_index = stamp.index;
     }

@@ -23,14 +23,14 @@ impl State {
     /// Returns the extra right that is required to change one of the API port's secrets. A caller
     /// who replaces the pair decides which CA clients are told to trust, or can lock them all out.
     pub(in crate::state) fn need_for_api_secret(&self, id: ObjectId) -> Option<RequiredRight> {
-        let why = "change the API port's certificate or key: that needs root or an admin over '*'";
-        let need = || RequiredRight::of_all(Verb::Write, Kind::Cluster).to(why);
-        self.api_secrets().any(|used| used == id).then(need)
+        let purpose = "change the API port's certificate or key: that needs root or an admin over '*'";
+        let need = || RequiredRight::of_all(Verb::Write, Kind::Cluster).to(purpose);
+        self.api_secrets().any(|api_secret| api_secret == id).then(need)
     }
 
     /// Rejects the removal of a secret that the API port uses.
     pub(in crate::state) fn refuse_api_secret(&self, secret: &Versioned) -> Result<(), Refusal> {
-        if self.api_secrets().all(|used| used != secret.id) {
+        if self.api_secrets().all(|api_secret| api_secret != secret.id) {
             return Ok(());
         }
         let text = format!(

@@ -76,20 +76,20 @@ impl Issued {
         self.known.contains_key(&certificate)
     }
 
-    /// Returns whether a certificate issued at `made_secs` should be among the retained records but
+    /// Returns whether a certificate issued at `issued_secs` should be among the retained records but
     /// is missing.
-    pub fn misses(&self, certificate: Digest, made_secs: u64) -> bool {
+    pub fn misses(&self, certificate: Digest, issued_secs: u64) -> bool {
         // Allow some slack, because external issuers backdate certificates less than managers do,
         // which makes their certificates look newer than they are.
         let slack_secs = if self.is_whole() { 0 } else { DATES_DIFFER_SECS };
         let oldest = self.kept.get_min().map(|(_, oldest)| oldest.at_secs);
-        let is_kept = oldest.is_some_and(|oldest| made_secs.saturating_sub(slack_secs) > oldest);
-        is_kept && !self.knows(certificate)
+        let is_in_range = oldest.is_some_and(|oldest| issued_secs.saturating_sub(slack_secs) > oldest);
+        is_in_range && !self.knows(certificate)
     }
 
     /// Returns whether the records of all certificates ever issued are still retained.
     pub fn is_whole(&self) -> bool {
-        u64::try_from(self.kept.len()).is_ok_and(|kept| kept == self.count)
+        u64::try_from(self.kept.len()).is_ok_and(|retained| retained == self.count)
     }
 
     /// Returns the revoked certificates, ordered by serial number.
@@ -98,10 +98,10 @@ impl Issued {
     }
 
     /// Records a certificate, unless it is already among the retained records.
-    fn push(&mut self, at: Timestamp, pem: &str) {
-        let facts = CertificateSummary::of(pem);
-        if !self.knows(facts.certificate) {
-            self.insert(Record::after(self.count, self.head, at.secs(), facts));
+    fn push(&mut self, now: Timestamp, pem: &str) {
+        let summary = CertificateSummary::of(pem);
+        if !self.knows(summary.certificate) {
+            self.insert(Record::after(self.count, self.head, now.secs(), summary));
         }
     }
 
@@ -129,27 +129,27 @@ impl Issued {
             Role::Worker => leaf::Role::Worker,
             Role::Manager => leaf::Role::Manager,
         });
-        let concerns = |facts: &CertificateSummary| match &facts.subject {
-            Subject::Node { id, role: of } => {
-                id == node.id.as_str() && role.is_none_or(|role| role == *of)
+        let is_affected = |summary: &CertificateSummary| match &summary.subject {
+            Subject::Node { id, role: certified_role } => {
+                id == node.id.as_str() && role.is_none_or(|role| role == *certified_role)
             }
             Subject::Authority | Subject::Unread => false,
         };
         // Also check the certificate in the node's record, because its entry may already have been
         // dropped from the log of issued certificates.
         let last = CertificateSummary::of(&node.certificate);
-        let all = self.kept.values().map(|record| &record.facts).chain([&last]);
-        let concerned = all.filter(|facts| concerns(facts) && facts.not_after_secs > trusted_secs);
-        let taken: Vec<_> =
-            concerned.map(|facts| (facts.serial.clone(), facts.not_after_secs)).collect();
-        for (serial, expiry_secs) in taken {
+        let summaries = self.kept.values().map(|record| &record.facts).chain([&last]);
+        let affected = summaries.filter(|summary| is_affected(summary) && summary.not_after_secs > trusted_secs);
+        let to_revoke: Vec<_> =
+            affected.map(|summary| (summary.serial.clone(), summary.not_after_secs)).collect();
+        for (serial, expiry_secs) in to_revoke {
             self.revoked.entry(serial).or_insert(Revoked { at_secs: now.secs(), expiry_secs });
         }
-        let is_over = |revoked: &Revoked| {
+        let is_stale = |revoked: &Revoked| {
             revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= trusted_secs
         };
-        let over = self.revoked.iter().filter(|(_, revoked)| is_over(revoked));
-        for serial in over.map(|(serial, _)| serial.clone()).collect::<Vec<_>>() {
+        let stale = self.revoked.iter().filter(|(_, revoked)| is_stale(revoked));
+        for serial in stale.map(|(serial, _)| serial.clone()).collect::<Vec<_>>() {
             self.revoked.remove(&serial);
         }
         while self.revoked.len() > REVOKED_KEPT {
@@ -169,26 +169,26 @@ impl State {
     /// Returns whether a certificate is forged, meaning that no manager issued it: it is missing
     /// from the log, or it names a node that never existed. The node is checked as well because a
     /// forger can choose dates that predate the retained records.
-    pub fn is_forged(&self, certificate: Digest, made_secs: u64, node: &str) -> bool {
+    pub fn is_forged(&self, certificate: Digest, issued_secs: u64, node: &str) -> bool {
         let is_known =
             NodeId::parse(node).is_ok_and(|id| self.node(id).is_some() || self.was_removed(id));
-        !is_known || self.issued.misses(certificate, made_secs)
+        !is_known || self.issued.misses(certificate, issued_secs)
     }
 
     /// Records the first certificate in a PEM bundle.
-    pub(in crate::state) fn record_issued(&mut self, at: Timestamp, pem: &str) {
-        self.issued.push(at, pem);
+    pub(in crate::state) fn record_issued(&mut self, now: Timestamp, pem: &str) {
+        self.issued.push(now, pem);
     }
 
     /// Revokes a node's certificates, optionally only those for one role.
     pub(in crate::state) fn revoke_certificates(
         &mut self,
-        at: Timestamp,
+        now: Timestamp,
         id: NodeId,
         role: Option<Role>,
     ) {
         let Some(node) = self.nodes.get(&id).cloned() else { return };
-        self.issued.revoke(at, self.trusted_time(at), &node, role);
+        self.issued.revoke(now, self.trusted_time(now), &node, role);
     }
 }
 

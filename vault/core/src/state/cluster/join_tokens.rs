@@ -32,24 +32,24 @@ impl Tokens {
     /// Finds a token by the digest of its secret. The comparison is constant-time, so the running
     /// time reveals only the number of tokens.
     pub fn with_digest(&self, digest: &TokenDigest) -> Option<&Arc<Token>> {
-        let differs = |token: &Token| {
+        let difference = |token: &Token| {
             let pairs = token.digest.0.iter().zip(&digest.0);
             // `black_box` keeps the compiler from exiting early at the first difference.
-            black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right))))
+            black_box(pairs.fold(0, |bits, (left, right)| black_box(bits | (left ^ right))))
         };
         self.0
             .values()
-            .fold(None, |found, token| if differs(token) == 0 { Some(token) } else { found })
+            .fold(None, |matched, token| if difference(token) == 0 { Some(token) } else { matched })
     }
 
     /// Finds a token by its ID or a unique ID prefix.
     pub fn find(&self, reference: &str) -> Result<&Arc<Token>, LookupError> {
-        let starts = |token: &&Arc<Token>| token.id.as_str().starts_with(reference);
-        let mut found = self.0.values().filter(starts);
-        match (found.next().filter(|_| !reference.is_empty()), found.count()) {
+        let has_prefix = |token: &&Arc<Token>| token.id.as_str().starts_with(reference);
+        let mut matches = self.0.values().filter(has_prefix);
+        match (matches.next().filter(|_| !reference.is_empty()), matches.count()) {
             (None, _) => Err(LookupError::NotFound),
             (Some(token), 0) => Ok(token),
-            (Some(_), more) => Err(LookupError::Ambiguous(more.saturating_add(1))),
+            (Some(_), others) => Err(LookupError::Ambiguous(others.saturating_add(1))),
         }
     }
 
@@ -60,12 +60,12 @@ impl Tokens {
     /// Prunes tokens that became invalid long ago. If the table is still full, also evicts the
     /// oldest invalid token.
     fn make_room(&mut self, now: Timestamp, trusted: Timestamp) -> Result<(), Refusal> {
-        let ended = self.0.values().filter_map(|token| Some((token.ended_at(now)?, token.id)));
-        let mut ended: Vec<_> = ended.collect();
-        ended.sort_unstable();
-        let is_over = |at: &Timestamp| at.secs().saturating_add(TOKENS_KEPT_SECS) <= trusted.secs();
-        for (at, id) in ended {
-            if !is_over(&at) && self.0.len() < TOKENS_MAX {
+        let invalid = self.0.values().filter_map(|token| Some((token.ended_at(now)?, token.id)));
+        let mut invalid: Vec<_> = invalid.collect();
+        invalid.sort_unstable();
+        let is_stale = |ended_at: &Timestamp| ended_at.secs().saturating_add(TOKENS_KEPT_SECS) <= trusted.secs();
+        for (ended_at, id) in invalid {
+            if !is_stale(&ended_at) && self.0.len() < TOKENS_MAX {
                 break;
             }
             self.0.remove(&id);
@@ -80,11 +80,11 @@ impl Tokens {
     /// Revokes all join tokens, or only those for one role. This is used after the departure of a
     /// node that may have known them.
     pub(in crate::state) fn revoke_known(&mut self, now: Timestamp, role: Option<Role>) {
-        let is_known = |token: &&Arc<Token>| {
+        let is_exposed = |token: &&Arc<Token>| {
             token.revoked_at.is_none() && role.is_none_or(|role| token.role == role)
         };
-        let known: Vec<_> = self.0.values().filter(is_known).cloned().collect();
-        for token in known {
+        let exposed: Vec<_> = self.0.values().filter(is_exposed).cloned().collect();
+        for token in exposed {
             self.insert(Token { revoked_at: Some(now), ..Token::clone(&token) });
         }
     }
@@ -120,8 +120,8 @@ impl State {
         new: NewToken,
     ) -> Result<Outcome, Refusal> {
         let NewToken { id, role, digest, ttl_secs, uses_max, returning } = new;
-        let taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
-        if taken {
+        let is_taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
+        if is_taken {
             let kind = ObjectKind::Token;
             let name = id.to_string();
             return Err(Refusal::NameTaken { kind, name });

@@ -46,7 +46,7 @@ impl State {
         // operator's concurrent update does not fail.
         let keeps_version = matches!(step, RotationStep::Enter(..));
         match step {
-            RotationStep::Begin(begin) => self.begin_root(stamp, *begin)?,
+            RotationStep::Begin(begin_args) => self.begin_root(stamp, *begin_args)?,
             RotationStep::Enter(id, phase) => {
                 let change = self.change_of(id)?;
                 let entered = change.rotation.enter(id, phase, stamp.at.secs());
@@ -92,36 +92,36 @@ impl State {
         if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
     }
 
-    fn begin_root(&mut self, stamp: &Stamp, begin: Begin) -> Result<(), Refusal> {
-        self.refuse_old_keys(begin.key.iter())?;
+    fn begin_root(&mut self, stamp: &Stamp, begin_args: Begin) -> Result<(), Refusal> {
+        self.refuse_old_keys(begin_args.key.iter())?;
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
-        let begun = Rotation::begin(
+        let result = Rotation::begin(
             running,
-            begin.id,
+            begin_args.id,
             roots.generation,
             roots.last_used,
-            begin.mode,
+            begin_args.mode,
             stamp.at.secs(),
         );
-        let rotation = begun.map_err(|error| match error {
+        let rotation = result.map_err(|error| match error {
             BeginError::Running { .. } => RootRefusal::Running,
             BeginError::Exhausted => RootRefusal::Exhausted,
         })?;
-        if (begin.id, begin.to) != (roots.last_rotation.saturating_add(1), rotation.to) {
+        if (begin_args.id, begin_args.to) != (roots.last_rotation.saturating_add(1), rotation.to) {
             return Err(RootRefusal::OutOfStep.into());
         }
-        (roots.last_used, roots.last_rotation) = (begin.to, begin.id);
-        roots.lifetime_secs = begin.lifetime_secs.or(roots.lifetime_secs);
+        (roots.last_used, roots.last_rotation) = (begin_args.to, begin_args.id);
+        roots.lifetime_secs = begin_args.lifetime_secs.or(roots.lifetime_secs);
         let change = Change {
             rotation,
-            options: begin.options,
-            generation: begin.to,
-            certificate: begin.certificate,
-            key: begin.key,
-            link: begin.link,
-            back_link: begin.back_link,
-            external: begin.external,
+            options: begin_args.options,
+            generation: begin_args.to,
+            certificate: begin_args.certificate,
+            key: begin_args.key,
+            link: begin_args.link,
+            back_link: begin_args.back_link,
+            external: begin_args.external,
         };
         let issued = [&change.certificate, &change.link, &change.back_link].map(String::clone);
         roots.change = Some(Box::new(change));
@@ -153,9 +153,9 @@ impl State {
 
     /// Updates a node's trust state. The node's version index is not bumped, so that an operator's
     /// concurrent update does not fail during a root CA rotation.
-    fn set_trust(&mut self, id: NodeId, set: impl FnOnce(NodeTrust) -> NodeTrust) {
+    fn set_trust(&mut self, id: NodeId, update: impl FnOnce(NodeTrust) -> NodeTrust) {
         if let Some(node) = self.nodes.get(&id) {
-            let trust = set(node.trust);
+            let trust = update(node.trust);
             self.nodes.insert(Node { trust, ..Node::clone(node) });
         }
     }
@@ -238,12 +238,12 @@ impl State {
     /// Schedules the key, token and root CA rotations that are needed when a node stops being a
     /// manager, because that node knew all of the keys.
     pub(in crate::state) fn lose_manager(&mut self, index: u64) {
-        let last = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
+        let last_rotation = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
         self.workload_mut().exposed_index = index;
         self.close_acme_keys();
-        self.pending_actions.after_loss(index, last.saturating_add(1));
+        self.pending_actions.after_loss(index, last_rotation.saturating_add(1));
         if let Some(root) =
-            self.cluster.as_mut().and_then(|one| Arc::make_mut(one).api_root.as_mut())
+            self.cluster.as_mut().and_then(|cluster| Arc::make_mut(cluster).api_root.as_mut())
         {
             root.is_known_to_former_manager = true;
         }
@@ -266,11 +266,11 @@ impl State {
     pub fn trust_update_for(&self, id: NodeId) -> Option<TrustInstructions> {
         let cluster = self.cluster.as_ref()?;
         let node = self.nodes.get(&id)?;
-        let turn = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
+        let expected_ack = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
         let ack = node.trust.ack;
         Some(TrustInstructions {
             bundle: cluster.bundle(),
-            ack: turn.filter(|turn| ack < Some(*turn)),
+            ack: expected_ack.filter(|expected_ack| ack < Some(*expected_ack)),
             is_to_renew: self.is_to_renew(node),
         })
     }
@@ -290,22 +290,22 @@ impl State {
         now_secs: u64,
     ) -> Option<RotationOutlook<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
-        let standing = |node: &Arc<Node>| {
+        let progress_of = |node: &Arc<Node>| {
             let rank = match node.role {
                 Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
                 Role::Manager => RenewalRank::Manager,
                 Role::Worker => RenewalRank::Worker,
             };
-            let is_here = node.status == NodeStatus::Ready || Some(node.id) == leader;
+            let is_online = node.status == NodeStatus::Ready || Some(node.id) == leader;
             let NodeTrust { issuer, asked_secs, ack, heard_secs, .. } = node.trust;
-            let seen_secs = if is_here { now_secs } else { heard_secs };
+            let seen_secs = if is_online { now_secs } else { heard_secs };
             (node.id, NodeProgress { rank, seen_secs, issuer, asked_secs, ack })
         };
-        let nodes: BTreeMap<_, _> = self.nodes.values().map(standing).collect();
+        let nodes: BTreeMap<_, _> = self.nodes.values().map(progress_of).collect();
         let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
         let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
-        let is_over = matches!(outlook.step, rotation::RotationAction::Finish(_));
-        if is_over && now_secs < deadline_secs {
+        let is_finishing = matches!(outlook.step, rotation::RotationAction::Finish(_));
+        if is_finishing && now_secs < deadline_secs {
             // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
             // disk can still be used to authenticate. Do not wait for managers' peer keys while a
             // manager is down, because peer keys cannot be rotated until it is back.
@@ -315,7 +315,7 @@ impl State {
                     && (node.status == NodeStatus::Ready || Some(node.id) == leader)
             };
             let missing: Vec<_> =
-                self.nodes.values().filter(has_old_key).map(|one| one.id).collect();
+                self.nodes.values().filter(has_old_key).map(|node| node.id).collect();
             if !missing.is_empty() {
                 return Some(RotationOutlook {
                     step: rotation::RotationAction::Wait,

@@ -99,14 +99,14 @@ impl State {
     }
 
     /// Moves the cluster's time forward to a command's timestamp.
-    pub(in crate::state) fn advance_time(&mut self, at: Timestamp) {
-        let step_ns = at.since(self.clock);
+    pub(in crate::state) fn advance_time(&mut self, now: Timestamp) {
+        let step_ns = now.since(self.clock);
         if step_ns > HOLD_NS && self.cluster.is_some() {
-            self.record_gap(at);
+            self.record_gap(now);
         } else {
             self.time.count_running_time(step_ns);
         }
-        self.clock = self.clock.max(at);
+        self.clock = self.clock.max(now);
         self.share_hold();
     }
 
@@ -127,8 +127,8 @@ impl State {
         }
         self.change_nodes(|node| {
             if node.status != NodeStatus::Ready && node.trust.heard_secs > 0 {
-                let heard = Timestamp::from_secs(node.trust.heard_secs);
-                node.trust.heard_secs = heard.plus(length_ns).secs();
+                let last_seen = Timestamp::from_secs(node.trust.heard_secs);
+                node.trust.heard_secs = last_seen.plus(length_ns).secs();
             }
         });
     }
@@ -192,7 +192,7 @@ impl State {
             .workload
             .holdings
             .values()
-            .any(|held| held.report.serial.and_then(is_future).is_some())
+            .any(|holding| holding.report.serial.and_then(is_future).is_some())
         {
             self.notify_all_tasks();
         }
@@ -277,9 +277,9 @@ impl State {
             .chain(cluster.audit.managers.values_mut().map(|heads| &mut heads.at))
             .chain(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at))
             .chain(
-                cluster.webhook.iter_mut().flat_map(|it| &mut Arc::make_mut(it).status.dropped_at),
+                cluster.webhook.iter_mut().flat_map(|webhook| &mut Arc::make_mut(webhook).status.dropped_at),
             );
-        events.for_each(|at| *at = rewind.event(*at));
+        events.for_each(|time| *time = rewind.event(*time));
     }
 
     fn rewind_workloads(&mut self, rewind: &Rewind) {
@@ -288,7 +288,7 @@ impl State {
             rewind_meta(&mut service.meta, rewind);
             if let Some(update) = &mut service.update {
                 update.started_at = rewind.event(update.started_at);
-                update.ended_at = update.ended_at.map(|at| rewind.event(at));
+                update.ended_at = update.ended_at.map(|time| rewind.event(time));
             }
             self.services.insert(service.id.object(), Arc::new(service));
         }
@@ -296,7 +296,7 @@ impl State {
             let mut task = Task::clone(task);
             let events = [&mut task.created_at, &mut task.status.at].into_iter();
             let events = events.chain(&mut task.started).chain(&mut task.stopping_since);
-            events.for_each(|at| *at = rewind.event(*at));
+            events.for_each(|time| *time = rewind.event(*time));
             self.tasks.insert(task);
         }
         if let Some(authority) = self.workload_mut().authority.as_mut().map(Arc::make_mut) {
@@ -322,19 +322,19 @@ fn rewound(before: &Versioned, rewind: &Rewind) -> Versioned {
     }
     object.change_lifecycle(|lifecycle| {
         let events = lifecycle.canary_started_at.iter_mut().chain(lifecycle.destroyed.values_mut());
-        events.for_each(|at| *at = rewind.event(*at));
-        for (number, at) in &mut lifecycle.deleted {
+        events.for_each(|time| *time = rewind.event(*time));
+        for (number, deleted_at) in &mut lifecycle.deleted {
             // A deletion that is still to come keeps its date if the version predates the jump.
-            let is_new = before.version(*number).is_some_and(|it| it.created_at > rewind.to);
-            if *at <= rewind.from || is_new {
-                *at = rewind.expiry(*at);
+            let is_new = before.version(*number).is_some_and(|version| version.created_at > rewind.to);
+            if *deleted_at <= rewind.from || is_new {
+                *deleted_at = rewind.expiry(*deleted_at);
             }
         }
         if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
             let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
             rotation.next_at = rotation.next_at.min(latest);
             let events = [&mut rotation.step_at].into_iter().chain(&mut rotation.last_at);
-            events.chain(&mut rotation.retry_at).for_each(|at| *at = rewind.event(*at));
+            events.chain(&mut rotation.retry_at).for_each(|time| *time = rewind.event(*time));
         }
     });
     object

@@ -194,7 +194,7 @@ impl Action {
             Self::Secret(action) => action.objects(),
             Self::Service(action) => action.objects(),
             Self::Node(action) => Vec::from_iter(action.node().map(NodeId::object)),
-            Self::Cluster(ClusterAction::Create(first)) => vec![first.cluster.id.object()],
+            Self::Cluster(ClusterAction::Create(create_args)) => vec![create_args.cluster.id.object()],
             Self::Cluster(ClusterAction::ForceNewCluster(id)) => vec![id.object()],
             Self::Cluster(ClusterAction::CreateToken(new)) => vec![new.id.object()],
             Self::Cluster(ClusterAction::RevokeToken(id)) => vec![id.object()],
@@ -211,13 +211,13 @@ impl Action {
 
 impl SecretAction {
     fn versions(&self) -> Vec<u32> {
-        let numbers = |all: &[(ObjectId, u32)]| all.iter().map(|(_, number)| *number).collect();
+        let numbers = |versions: &[(ObjectId, u32)]| versions.iter().map(|(_, number)| *number).collect();
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),
             Self::Copy((_, number), _) => vec![*number, 1],
             Self::Read(versions) => numbers(versions),
             Self::EndCanary(decision) => numbers(&decision.targets),
-            Self::DestroyVersion(_, one) => vec![one.number],
+            Self::DestroyVersion(_, version) => vec![version.number],
             Self::Kv(KvAction::Put(put)) => vec![put.number],
             Self::Kv(_)
             | Self::Consul(_)
@@ -247,7 +247,7 @@ impl SecretAction {
             Self::Remove(_, id) | Self::Purge(id) | Self::Rename(id, _) => vec![*id],
             Self::Trash(change) => change.ids.clone(),
             Self::Copy((source, _), copy) => vec![*source, copy.id],
-            Self::DestroyVersion(_, one) => vec![one.id],
+            Self::DestroyVersion(_, version) => vec![version.id],
             Self::Update(_, update) => vec![update.id],
         }
     }

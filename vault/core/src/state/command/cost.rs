@@ -32,20 +32,20 @@ impl State {
         let bytes = || {
             usize::try_from(self.growth(action).memory_bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX)
         };
-        let of_values = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
+        let values_cost = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
         let units = match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
                 objects.len().saturating_add(bytes())
             }
             Action::Secret(SecretAction::Kv(KvAction::Mark(_, _, numbers))) => {
-                of_values().saturating_mul(numbers.len())
+                values_cost().saturating_mul(numbers.len())
             }
             // Labels are written to the log in full, even if they add no memory.
             Action::Secret(SecretAction::Kv(KvAction::Configure(_, _, Some(labels)))) => {
                 usize::try_from(labels.memory_bytes() / BYTES_PER_UNIT).unwrap_or(usize::MAX)
             }
             Action::Secret(SecretAction::Rotate(..) | SecretAction::Kv(_)) => {
-                of_values().saturating_add(bytes())
+                values_cost().saturating_add(bytes())
             }
             Action::Secret(
                 SecretAction::Activate(..)
@@ -54,7 +54,7 @@ impl State {
                 | SecretAction::Purge(_)
                 | SecretAction::DestroyVersion(..)
                 | SecretAction::EndCanary(_),
-            ) => of_values(),
+            ) => values_cost(),
             Action::Acme(AcmeAction::Client(change)) => match &change.step {
                 ClientStep::Order(_, order) => order.identifiers.len(),
                 ClientStep::Finalize { record, .. } => record.request.names.len(),
@@ -74,8 +74,8 @@ impl State {
                 changes.len().saturating_mul(UNITS_PER_SERVICE)
             }
             Action::Service(ServiceAction::ReportTasks(_, reports)) => {
-                let held = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
-                sum(held.map(|held| (held / ITEMS_PER_UNIT).max(1)))
+                let held_counts = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
+                sum(held_counts.map(|count| (count / ITEMS_PER_UNIT).max(1)))
             }
             Action::Secret(
                 SecretAction::Update(..) | SecretAction::Rename(..) | SecretAction::Rotation(_),
@@ -107,10 +107,10 @@ impl State {
                 self.cost_of_value(put.id).saturating_add(units)
             }
             KeyAction::Delete(name, _) => {
-                self.configs().by_name(&name.folded()).map_or(1, |one| self.cost_of_value(one.id))
+                self.configs().by_name(&name.folded()).map_or(1, |config| self.cost_of_value(config.id))
             }
             KeyAction::DeleteTree(prefix) => {
-                sum(self.keys_under(prefix).map(|one| self.cost_of_value(one.id)))
+                sum(self.keys_under(prefix).map(|config| self.cost_of_value(config.id)))
             }
         }
     }
@@ -132,6 +132,6 @@ impl State {
 
 /// Sums the costs, and stops early once the sum reaches [`COST_MAX`].
 fn sum(mut costs: impl Iterator<Item = usize>) -> usize {
-    let most = usize::from(COST_MAX);
-    costs.try_fold(0, |sum, cost| cost.checked_add(sum).filter(|sum| *sum < most)).unwrap_or(most)
+    let max = usize::from(COST_MAX);
+    costs.try_fold(0, |sum, cost| cost.checked_add(sum).filter(|sum| *sum < max)).unwrap_or(max)
 }

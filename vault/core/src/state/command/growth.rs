@@ -29,8 +29,8 @@ pub struct Growth {
 impl Growth {
     /// Returns the quota that equals `percent` of the memory budget and of the task limit.
     pub fn share(memory_budget: u64, percent: u8) -> Self {
-        let part = |whole: u64| (whole / 100).saturating_mul(percent.into());
-        Self { memory_bytes: part(memory_budget), tasks: part(TASKS_MAX) }
+        let percent_of = |total: u64| (total / 100).saturating_mul(percent.into());
+        Self { memory_bytes: percent_of(memory_budget), tasks: percent_of(TASKS_MAX) }
     }
 
     /// Returns the saturating sum.
@@ -78,9 +78,9 @@ impl State {
     /// replaces something adds nothing.
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
-        let sum = |all: &mut dyn Iterator<Item = u64>| memory(all.fold(0, u64::saturating_add));
+        let sum = |sizes: &mut dyn Iterator<Item = u64>| memory(sizes.fold(0, u64::saturating_add));
         // New labels replace the old ones, so only the difference in size counts.
-        let relabelled = |new: Option<&Labels>, old: Option<&Labels>| {
+        let label_growth = |new: Option<&Labels>, old: Option<&Labels>| {
             let old = old.map_or(0, Labels::memory_bytes);
             memory(new.map_or(0, Labels::memory_bytes).saturating_sub(old))
         };
@@ -95,7 +95,7 @@ impl State {
             }
             Action::Secret(SecretAction::Update(class, update)) => {
                 let object = self.of_class(*class).get(update.id);
-                relabelled(update.labels.as_ref(), object.map(|object| &object.labels))
+                label_growth(update.labels.as_ref(), object.map(|object| &object.labels))
                     .with(memory(update.expiry.memory_bytes()))
             }
             Action::Secret(SecretAction::Rotation(action)) => {
@@ -105,7 +105,7 @@ impl State {
             Action::Secret(SecretAction::Kv(action)) => memory(self.growth_of_kv(action)),
             Action::Node(NodeAction::Update(update)) => {
                 let node = self.node(update.id);
-                relabelled(update.labels.as_ref(), node.map(|node| &node.labels))
+                label_growth(update.labels.as_ref(), node.map(|node| &node.labels))
             }
             Action::Service(ServiceAction::Create(_, spec)) => self.growth_of(None, spec),
             // The previous spec is retained for rollbacks, so the full size of the new spec counts
@@ -115,8 +115,8 @@ impl State {
             }
             Action::Service(ServiceAction::Rollback(id, _)) => {
                 let service = self.services().get(id.object());
-                let back = service.and_then(|service| service.previous.as_deref());
-                let growth = back.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
+                let previous = service.and_then(|service| service.previous.as_deref());
+                let growth = previous.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
                 Growth { memory_bytes: 0, ..growth }
             }
             Action::Secret(_)
@@ -133,50 +133,50 @@ impl State {
 
     /// Returns how much memory and how many tasks are added by creating or updating a service with
     /// this spec.
-    fn growth_of(&self, known: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
+    fn growth_of(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
         let nodes = self.nodes().count();
-        let known = known.and_then(|id| self.services().get(id.object()));
-        let before = known.map_or(0, |one| tasks_of_service(one, nodes));
-        let own = tasks_of(spec, nodes);
-        let back = known.filter(|_| rolls_back(spec)).map_or(0, |known| {
-            let current = tasks_of(&known.spec, nodes);
+        let existing = id.and_then(|id| self.services().get(id.object()));
+        let before = existing.map_or(0, |service| tasks_of_service(service, nodes));
+        let new_tasks = tasks_of(spec, nodes);
+        let rollback_tasks = existing.filter(|_| rolls_back(spec)).map_or(0, |existing| {
+            let current = tasks_of(&existing.spec, nodes);
             // If the update changes nothing, the rollback target is still the previous spec, so
             // count that spec as well.
-            let older = known.previous.as_deref().filter(|_| current == own);
-            current.max(older.map_or(0, |older| tasks_of(older, nodes)))
+            let previous = existing.previous.as_deref().filter(|_| current == new_tasks);
+            current.max(previous.map_or(0, |previous| tasks_of(previous, nodes)))
         });
-        let tasks = own.max(back).saturating_sub(before);
+        let tasks = new_tasks.max(rollback_tasks).saturating_sub(before);
         Growth { memory_bytes: spec.memory_bytes(), tasks }
     }
 
-    /// Rejects a change that would exceed the memory budget or the task limit. `all` is the growth
+    /// Rejects a change that would exceed the memory budget or the task limit. `in_flight` is the growth
     /// of all in-flight changes, including this one. The last 10% of each limit is reserved for
     /// root, so that no other caller can keep root from rotating a secret or running a service.
     pub fn check_capacity(
         &self,
         actor: Option<&Actor>,
-        own: Growth,
-        all: Growth,
+        growth: Growth,
+        in_flight: Growth,
         memory_budget: u64,
     ) -> Result<(), CapacityError> {
         let is_root = actor.is_some_and(|actor| self.is_root(actor.caller));
-        let open = |most: u64| {
-            if is_root { most } else { most.saturating_sub(most / ROOT_RESERVE_DIVISOR) }
+        let available = |limit: u64| {
+            if is_root { limit } else { limit.saturating_sub(limit / ROOT_RESERVE_DIVISOR) }
         };
-        if own.memory_bytes > 0 {
-            let used = self.whole_memory_bytes().saturating_add(all.memory_bytes);
-            let budget = open(memory_budget);
+        if growth.memory_bytes > 0 {
+            let used = self.whole_memory_bytes().saturating_add(in_flight.memory_bytes);
+            let budget = available(memory_budget);
             if used > budget {
                 return Err(CapacityError::Memory { used, budget });
             }
         }
-        if own.tasks > 0 {
+        if growth.tasks > 0 {
             let nodes = self.nodes().count();
-            let wanted = self.services().iter().map(|service| tasks_of_service(service, nodes));
-            let asked = wanted.fold(all.tasks, u64::saturating_add);
-            let most = open(TASKS_MAX);
-            if asked > most {
-                return Err(CapacityError::Tasks { asked, most });
+            let counts = self.services().iter().map(|service| tasks_of_service(service, nodes));
+            let requested = counts.fold(in_flight.tasks, u64::saturating_add);
+            let max = available(TASKS_MAX);
+            if requested > max {
+                return Err(CapacityError::Tasks { asked: requested, most: max });
             }
         }
         Ok(())
@@ -198,7 +198,7 @@ impl State {
         Names::widest(self.needs(action, now).into_iter().filter_map(prefix))
     }
 
-    /// Rejects a change that would push a name prefix over its quota (`share`). `under_way` lists
+    /// Rejects a change that would push a name prefix over its quota (`share`). `in_flight` lists
     /// the growth of all in-flight changes, including this one.
     ///
     /// The quota applies to the broadest prefix in any binding that covers `prefix`. Otherwise a
@@ -206,25 +206,25 @@ impl State {
     pub fn check_prefix_share(
         &self,
         prefix: &Names,
-        own: Growth,
-        under_way: &[(Names, Growth)],
+        growth: Growth,
+        in_flight: &[(Names, Growth)],
         share: Growth,
     ) -> Result<(), CapacityError> {
         let sum = |names: &Names| {
-            let within = under_way.iter().filter(|(other, _)| names.covers(other.as_str()));
-            within.fold(Growth::default(), |sum, (_, growth)| sum.with(*growth))
+            let covered = in_flight.iter().filter(|(other, _)| names.covers(other.as_str()));
+            covered.fold(Growth::default(), |sum, (_, growth)| sum.with(*growth))
         };
-        let most = self.whole_memory_bytes().saturating_add(sum(&Names::all()).memory_bytes);
-        if own.tasks == 0 && most <= share.memory_bytes {
+        let total_bytes = self.whole_memory_bytes().saturating_add(sum(&Names::all()).memory_bytes);
+        if growth.tasks == 0 && total_bytes <= share.memory_bytes {
             return Ok(());
         }
         let team = self.team_of(prefix.as_str()).unwrap_or(prefix);
-        let Growth { memory_bytes: used, tasks: asked } = self.usage_of(team).with(sum(team));
-        if own.memory_bytes > 0 && used > share.memory_bytes {
+        let Growth { memory_bytes: used, tasks: requested } = self.usage_of(team).with(sum(team));
+        if growth.memory_bytes > 0 && used > share.memory_bytes {
             return Err(CapacityError::MemoryShare { used, share: share.memory_bytes });
         }
-        if own.tasks > 0 && asked > share.tasks {
-            return Err(CapacityError::TaskShare { asked, share: share.tasks });
+        if growth.tasks > 0 && requested > share.tasks {
+            return Err(CapacityError::TaskShare { asked: requested, share: share.tasks });
         }
         Ok(())
     }
@@ -237,24 +237,24 @@ impl State {
     /// subdivide it, or else to the narrowest one that has a writer.
     pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
         let covering = |verb, kind| {
-            let all = self.policy().bindings().filter(move |one| one.allows(verb, kind, name));
-            all.map(|one| &one.names).filter(|names| names.is_path())
+            let bindings = self.policy().bindings().filter(move |binding| binding.allows(verb, kind, name));
+            bindings.map(|binding| &binding.names).filter(|names| names.is_path())
         };
         let length = |names: &&Names| names.prefix().len();
-        let of_path = name.contains('/').then(|| {
+        let path_team = name.contains('/').then(|| {
             let delegated = covering(Verb::Write, Kind::Access).min_by_key(length);
             // Every role that writes secrets also writes configs.
             delegated.or_else(|| covering(Verb::Write, Kind::Config).max_by_key(length))
         });
-        let all = self.policy().bindings().map(|binding| &binding.names);
-        let wider = all.filter(|names| !names.is_all() && names.covers(name));
-        of_path.flatten().or_else(|| wider.min_by_key(length))
+        let patterns = self.policy().bindings().map(|binding| &binding.names);
+        let wider = patterns.filter(|names| !names.is_all() && names.covers(name));
+        path_team.flatten().or_else(|| wider.min_by_key(length))
     }
 
     fn usage_of(&self, names: &Names) -> Growth {
         let nodes = self.nodes().count();
         let values = named(self.secrets(), names).chain(named(self.configs(), names));
-        let deleted = self.trash.matching(names.clone(), None).map(|one| &one.secret);
+        let deleted = self.trash.matching(names.clone(), None).map(|deleted| &deleted.secret);
         let values = values.map(AsRef::as_ref).chain(deleted);
         let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
         let services = named(self.services(), names).map(|service| Growth {
@@ -266,8 +266,8 @@ impl State {
 }
 
 fn named<'a, T: Named>(table: &'a Table<T>, names: &'a Names) -> impl Iterator<Item = &'a Arc<T>> {
-    let from = table.named_from(&Folded::of(names.prefix()), None);
-    from.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
+    let entries = table.named_from(&Folded::of(names.prefix()), None);
+    entries.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
 }
 
 fn rolls_back(spec: &ServiceSpec) -> bool {
@@ -277,10 +277,10 @@ fn rolls_back(spec: &ServiceSpec) -> bool {
 /// Returns how much a service counts toward the task limit. An automatic rollback bypasses the
 /// limit check, so capacity for the previous spec stays reserved until the update finishes.
 fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
-    let may_go_back =
+    let may_roll_back =
         rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::is_in_progress);
-    let back = service.previous.as_deref().filter(|_| may_go_back);
-    tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
+    let previous = service.previous.as_deref().filter(|_| may_roll_back);
+    tasks_of(&service.spec, nodes).max(previous.map_or(0, |previous| tasks_of(previous, nodes)))
 }
 
 /// Returns how much a spec counts toward the task limit. A global service has one task per node.
@@ -370,13 +370,13 @@ mod tests {
             let growth = state.growth(&action);
             assert!(growth.memory_bytes >= LONG, "{growth:?}");
             state.run(index, at(12, action));
-            let grown = state.whole_memory_bytes() - before;
-            assert_eq!(grown, growth.memory_bytes, "entry {index}");
+            let added = state.whole_memory_bytes() - before;
+            assert_eq!(added, growth.memory_bytes, "entry {index}");
         }
         let [object, node, ..] = changes(LONG / 2);
-        assert_eq!([object, node].map(|less| state.growth(&less)), [Growth::default(); 2]);
-        let twice = granting("web", vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")]);
-        assert!(twice.memory_bytes() > spec("web").memory_bytes());
+        assert_eq!([object, node].map(|action| state.growth(&action)), [Growth::default(); 2]);
+        let with_grant = granting("web", vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")]);
+        assert!(with_grant.memory_bytes() > spec("web").memory_bytes());
     }
 
     #[test]
@@ -384,45 +384,45 @@ mod tests {
         let state = cluster();
         let used = state.whole_memory_bytes();
         let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::CLUSTER });
-        let grown = |memory_bytes| Growth { memory_bytes, tasks: 0 };
-        for (actor, most) in
+        let growth = |memory_bytes| Growth { memory_bytes, tasks: 0 };
+        for (actor, max) in
             [(actor(Caller::Root), 1_000), (actor(Caller::Operator), 900), (None, 900)]
         {
-            let room = |more| state.check_capacity(actor.as_ref(), grown(more), grown(more), 1_000);
-            assert_eq!(room(most - used), Ok(()), "{actor:?}");
-            let refused = CapacityError::Memory { used: most + 1, budget: most };
-            assert_eq!(room(most - used + 1), Err(refused), "{actor:?}");
+            let check = |bytes| state.check_capacity(actor.as_ref(), growth(bytes), growth(bytes), 1_000);
+            assert_eq!(check(max - used), Ok(()), "{actor:?}");
+            let refused = CapacityError::Memory { used: max + 1, budget: max };
+            assert_eq!(check(max - used + 1), Err(refused), "{actor:?}");
         }
-        let none = Growth::default();
-        let much = Growth { memory_bytes: 9_999, tasks: 9 };
-        assert_eq!(state.check_capacity(None, none, much, 1_000), Ok(()));
-        assert_eq!(much.with(much).without(much), much);
+        let zero = Growth::default();
+        let large = Growth { memory_bytes: 9_999, tasks: 9 };
+        assert_eq!(state.check_capacity(None, zero, large, 1_000), Ok(()));
+        assert_eq!(large.with(large).without(large), large);
     }
     #[test]
     fn total_task_count_is_limited() {
         let mut state = cluster();
-        let of = |replicas| Box::new(ServiceSpec { replicas, ..spec("web") });
+        let web_spec = |replicas| Box::new(ServiceSpec { replicas, ..spec("web") });
         let create = |n: u8, name: &str, replicas| {
             let name = ServiceName::parse(name).unwrap();
-            let spec = Box::new(ServiceSpec { name, ..*of(replicas) });
+            let spec = Box::new(ServiceSpec { name, ..*web_spec(replicas) });
             Action::Service(ServiceAction::Create(ServiceId::from_entropy([n; 17]), spec))
         };
         let scale = |replicas| {
             Action::Service(ServiceAction::Update(UpdateService {
                 id: service(),
                 expected: None,
-                spec: of(replicas),
+                spec: web_spec(replicas),
             }))
         };
         let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
-        let judge = |state: &State, actor: Option<&Actor>, action: &Action| {
+        let check = |state: &State, actor: Option<&Actor>, action: &Action| {
             let growth = state.growth(action);
             state.check_capacity(actor, growth, growth, u64::MAX)
         };
-        let most = TASKS_MAX - TASKS_MAX / ROOT_RESERVE_DIVISOR;
+        let max = TASKS_MAX - TASKS_MAX / ROOT_RESERVE_DIVISOR;
         state.run(2, at(11, create(8, "web", 10)));
-        state.run(3, at(11, create(9, "api", most - 20)));
-        let refused = Err(CapacityError::Tasks { asked: most + 1, most });
+        state.run(3, at(11, create(9, "api", max - 20)));
+        let refused = Err(CapacityError::Tasks { asked: max + 1, most: max });
         for (action, expected) in [
             (create(10, "db", 10), Ok(())),
             (create(10, "db", 11), refused),
@@ -430,18 +430,18 @@ mod tests {
             (scale(21), refused),
             (scale(0), Ok(())),
         ] {
-            assert_eq!(judge(&state, None, &action), expected, "{action:?}");
-            assert_eq!(judge(&state, Some(&root), &action), Ok(()), "{action:?}");
+            assert_eq!(check(&state, None, &action), expected, "{action:?}");
+            assert_eq!(check(&state, Some(&root), &action), Ok(()), "{action:?}");
         }
         // A rollback cannot bypass the limit.
         state.run(4, at(12, scale(0)));
         state.run(5, at(12, create(10, "db", 11)));
-        let back = Action::Service(ServiceAction::Rollback(service(), None));
-        assert_eq!(judge(&state, None, &back), refused);
+        let rollback = Action::Service(ServiceAction::Rollback(service(), None));
+        assert_eq!(check(&state, None, &rollback), refused);
         state.run(
             6,
             at(12, Action::Service(ServiceAction::Remove(ServiceId::from_entropy([10; 17])))),
         );
-        assert_eq!(judge(&state, None, &back), Ok(()));
+        assert_eq!(check(&state, None, &rollback), Ok(()));
     }
 }

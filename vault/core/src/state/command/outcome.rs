@@ -178,12 +178,12 @@ fn services_word(services: &[String]) -> &'static str {
 /// Formats holders as, for example, `3 tasks: api (1), web (2)`.
 fn format_holders(holders: &[HolderName], others: u64) -> String {
     let tasks = holders.iter().map(|holder| holder.tasks).fold(0, u64::saturating_add);
-    let named = holders.iter().map(|HolderName { service, tasks }| format!("{service} ({tasks})"));
-    let named = named.collect::<Vec<_>>().join(", ");
+    let list = holders.iter().map(|HolderName { service, tasks }| format!("{service} ({tasks})"));
+    let list = list.collect::<Vec<_>>().join(", ");
     match (tasks, others) {
-        (1, 0) => format!("1 task: {named}"),
-        (_, 0) => format!("{tasks} tasks: {named}"),
-        (_, others) => format!("{tasks} tasks of {named}, and by {others} more services"),
+        (1, 0) => format!("1 task: {list}"),
+        (_, 0) => format!("{tasks} tasks: {list}"),
+        (_, others) => format!("{tasks} tasks of {list}, and by {others} more services"),
     }
 }
 
@@ -195,10 +195,10 @@ impl Refusal {
     }
 
     /// Builds the error for a reference that matches no object or more than one.
-    pub fn lookup(kind: impl Into<ObjectKind>, reference: &str, failed: LookupError) -> Self {
+    pub fn lookup(kind: impl Into<ObjectKind>, reference: &str, error: LookupError) -> Self {
         let kind = kind.into();
         let reference = reference.to_owned();
-        match failed {
+        match error {
             LookupError::NotFound => Self::NotFound { kind, reference },
             LookupError::Ambiguous(matches) => Self::Ambiguous { kind, reference, matches },
         }

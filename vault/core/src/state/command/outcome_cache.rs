@@ -25,13 +25,13 @@ impl Requests {
 
     /// Caches a request's outcome. Evicts the oldest outcomes if the cache has too many entries, or
     /// if its entries refer to too many objects in total.
-    pub fn remember(&mut self, id: RequestId, outcome: Outcome, named_max: usize) {
+    pub fn remember(&mut self, id: RequestId, outcome: Outcome, objects_max: usize) {
         self.named = self.named.saturating_add(named(&outcome));
         match self.answers.insert(id, outcome) {
             None => self.order.push_back(id),
             Some(before) => self.named = self.named.saturating_sub(named(&before)),
         }
-        while self.order.len() > REQUESTS_KEPT || self.order.len() > 1 && self.named > named_max {
+        while self.order.len() > REQUESTS_KEPT || self.order.len() > 1 && self.named > objects_max {
             let oldest = self.order.pop_front().and_then(|oldest| self.answers.remove(&oldest));
             self.named = self.named.saturating_sub(oldest.as_ref().map_or(0, named));
         }
@@ -94,8 +94,8 @@ mod tests {
             (6, Outcome::Created(vec![ObjectId::from_entropy([1; 17]); 30]), &[6]),
         ] {
             requests.remember(id(n), outcome, 20);
-            let kept: Vec<_> = requests.iter().map(|(RequestId(id), _)| id[0]).collect();
-            assert_eq!(kept, expected, "after {n}");
+            let cached: Vec<_> = requests.iter().map(|(RequestId(id), _)| id[0]).collect();
+            assert_eq!(cached, expected, "after {n}");
         }
     }
 }

@@ -63,7 +63,7 @@ mod tests {
         let number = 1;
         let text = String::new;
         let token = TokenId::from_entropy([1; 17]);
-        let named = || name.clone();
+        let secret_name = || name.clone();
         [
             Refusal::ClusterExists,
             Refusal::NoCluster,
@@ -72,7 +72,7 @@ mod tests {
             Refusal::Ambiguous { kind, reference: text(), matches: 2 },
             Refusal::AmbiguousNode { reference: text(), nodes: vec![] },
             Refusal::RootOnly { what: text() },
-            Refusal::InUse { kind, name: named(), services: vec![] },
+            Refusal::InUse { kind, name: secret_name(), services: vec![] },
             Refusal::GrantedSecretsMissing { names: vec![] },
             Refusal::GrantedConfigsMissing { names: vec![] },
             Refusal::OutOfSequence,
@@ -80,12 +80,12 @@ mod tests {
             Refusal::NoPreviousSpec { name: text() },
             Refusal::OldKey,
             Refusal::NumberTaken,
-            Refusal::NoVersion { kind, name: named(), version: VersionRef::Number(1) },
-            Refusal::NoPrevious { kind, name: named() },
-            Refusal::VersionNeeded { kind, name: named(), number, why: text() },
-            Refusal::VersionHeld { kind, name: named(), number, holders: vec![], others: 0 },
-            Refusal::TooManyLabels { kind, name: named() },
-            Refusal::NamedTwice { kind, name: named() },
+            Refusal::NoVersion { kind, name: secret_name(), version: VersionRef::Number(1) },
+            Refusal::NoPrevious { kind, name: secret_name() },
+            Refusal::VersionNeeded { kind, name: secret_name(), number, why: text() },
+            Refusal::VersionHeld { kind, name: secret_name(), number, holders: vec![], others: 0 },
+            Refusal::TooManyLabels { kind, name: secret_name() },
+            Refusal::NamedTwice { kind, name: secret_name() },
             Refusal::LastManager,
             Refusal::QuorumLoss,
             Refusal::NoLabel { key: text() },
@@ -105,14 +105,14 @@ mod tests {
     #[test]
     fn reason_label_matches_variant_name() {
         for refusal in refusals() {
-            let shown = format!("{refusal:?}");
-            let name = shown.split(' ').next().unwrap();
-            let parts = name.chars().flat_map(|letter| {
-                let gap = letter.is_uppercase().then_some('_');
-                gap.into_iter().chain([letter.to_ascii_lowercase()])
+            let debug = format!("{refusal:?}");
+            let name = debug.split(' ').next().unwrap();
+            let chars = name.chars().flat_map(|c| {
+                let separator = c.is_uppercase().then_some('_');
+                separator.into_iter().chain([c.to_ascii_lowercase()])
             });
-            let words: String = parts.collect();
-            assert_eq!(of(&refusal), words.trim_start_matches('_'));
+            let label: String = chars.collect();
+            assert_eq!(of(&refusal), label.trim_start_matches('_'));
         }
         assert_eq!(of(&Refusal::Root(RootRefusal::Running)), "root_rotation");
     }

@@ -19,7 +19,7 @@ fn rejection_messages_match_swarm() {
         name: name.clone(),
         services: services.iter().map(ToString::to_string).collect(),
     };
-    let held = |holders: &[(&str, u64)], others| {
+    let version_held = |holders: &[(&str, u64)], others| {
         let holder = |(service, tasks): &(&str, u64)| HolderName {
             service: (*service).to_owned(),
             tasks: *tasks,
@@ -44,11 +44,11 @@ fn rejection_messages_match_swarm() {
         ),
         (Refusal::OutOfSequence, "update out of sequence"),
         (
-            held(&[("web", 1)], 0),
+            version_held(&[("web", 1)], 0),
             "version 2 of secret 'N' is held by 1 task: web (1). Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ),
         (
-            held(&[("a", 1), ("b", 2)], 7),
+            version_held(&[("a", 1), ("b", 2)], 7),
             "version 2 of secret 'N' is held by 3 tasks of a (1), b (2), and by 7 more services. Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ),
     ] {
@@ -102,15 +102,15 @@ fn new_version(n: u8) -> NewVersion {
 #[test]
 fn actions_list_their_objects_for_the_audit_log() {
     let node = NodeId::from(id(1));
-    let destroyed = DestroyVersion { id: id(1), number: 1, is_forced: false };
-    let updated = UpdateObject {
+    let destroy_args = DestroyVersion { id: id(1), number: 1, is_forced: false };
+    let update = UpdateObject {
         id: id(1),
         expected: None,
         labels: None,
         limit: None,
         expiry: ExpiryChange::default(),
     };
-    let node_updated =
+    let node_update =
         NodeUpdate { id: node, expected: None, role: None, availability: None, labels: None };
     let class = Class::Config;
     let targets = [1, 2].map(|n| (id(n), VersionRef::Number(1)));
@@ -124,8 +124,8 @@ fn actions_list_their_objects_for_the_audit_log() {
         (Action::Secret(SecretAction::Activate(class, targets.into(), 0)), &[1, 2]),
         (Action::Secret(SecretAction::Rollback(class, vec![id(1), id(2)])), &[1, 2]),
         (Action::Secret(SecretAction::Remove(class, id(1))), &[1]),
-        (Action::Secret(SecretAction::DestroyVersion(class, destroyed)), &[1]),
-        (Action::Secret(SecretAction::Update(class, updated)), &[1]),
+        (Action::Secret(SecretAction::DestroyVersion(class, destroy_args)), &[1]),
+        (Action::Secret(SecretAction::Update(class, update)), &[1]),
         (Action::Service(ServiceAction::Create(id(1).into(), Box::new(spec("web")))), &[1]),
         (
             Action::Service(ServiceAction::Create(
@@ -135,7 +135,7 @@ fn actions_list_their_objects_for_the_audit_log() {
             &[1, 2],
         ),
         (Action::Service(ServiceAction::Remove(id(1).into())), &[1]),
-        (Action::Node(NodeAction::Update(node_updated)), &[1]),
+        (Action::Node(NodeAction::Update(node_update)), &[1]),
         (Action::Node(NodeAction::Remove(node, true)), &[1]),
         (Action::Cluster(ClusterAction::RevokeToken(TokenId::from(id(1)))), &[1]),
         (Action::Cluster(ClusterAction::ForceNewCluster(node)), &[1]),

@@ -61,7 +61,7 @@ impl State {
 
     fn plain_keys(&self, rights: &Rights, class: Class, after: &str, limit: usize) -> Vec<String> {
         let after = Folded::of(after);
-        let names = rights.list(class, self.of_class(class), Some(&after)).map(|one| &one.name);
+        let names = rights.list(class, self.of_class(class), Some(&after)).map(|object| &object.name);
         names.take_while(|name| !name.is_path()).take(limit).map(ToString::to_string).collect()
     }
 
@@ -78,9 +78,9 @@ impl State {
         for names in rights.visible(class.into()) {
             if names.is_all() || names.is_path() {
                 let after = keys.last().map_or(after, String::as_str).to_owned();
-                let room = limit.saturating_sub(keys.len());
+                let remaining = limit.saturating_sub(keys.len());
                 keys.extend(
-                    self.keys_of(class, &names, prefix, &after).take(room).map(str::to_owned),
+                    self.keys_of(class, &names, prefix, &after).take(remaining).map(str::to_owned),
                 );
             }
         }
@@ -94,11 +94,11 @@ impl State {
         prefix: &'a str,
         after: &str,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
-        let first = Folded::first_path(prefix.max(names.prefix()));
+        let start = Folded::first_path(prefix.max(names.prefix()));
         let seek = move |key: &str| {
             let past_contents = key.ends_with('/').then_some(char::MAX);
             let position = format!("{prefix}{key}{}", String::from_iter(past_contents));
-            self.of_class(class).named_from(&first, Some(&Folded::of(&position)))
+            self.of_class(class).named_from(&start, Some(&Folded::of(&position)))
         };
         let mut rest = seek(after);
         iter::from_fn(move || {
@@ -121,10 +121,10 @@ impl State {
         }
         let used = used.iter().filter_map(|key| MountName::parse(key.trim_end_matches('/')).ok());
         let visible = rights.visible(Kind::Secret);
-        let known = self.mounts.keys().cloned().chain(MountName::built_in()).filter(|name| {
+        let configured = self.mounts.keys().cloned().chain(MountName::built_in()).filter(|name| {
             let folder = name.folder();
             visible.iter().any(|names| folder.overlaps(names))
         });
-        Ok(used.chain(known).collect())
+        Ok(used.chain(configured).collect())
     }
 }

@@ -27,7 +27,7 @@ impl State {
         origin: Origin,
     ) -> Result<(), Refusal> {
         let number = secret.current();
-        if origin.is_destroyed || origin.deleted_at.is_some_and(|at| at <= self.clock) {
+        if origin.is_destroyed || origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock) {
             self.refuse_followed(secret, &[number].into())?;
         }
         if let Some(version) = secret.versions.last_mut() {
@@ -40,7 +40,7 @@ impl State {
         let latest = (secs > 0).then(|| self.clock.plus(secs.saturating_mul(1_000_000_000)));
         secret.change_lifecycle(|lifecycle| {
             match origin.deleted_at.into_iter().chain(latest).min() {
-                Some(at) => lifecycle.deleted.insert(number, at),
+                Some(deleted_at) => lifecycle.deleted.insert(number, deleted_at),
                 None => lifecycle.deleted.remove(&number),
             }
         });

@@ -28,8 +28,8 @@ impl State {
     }
 
     fn ids_under(&self, prefix: &str) -> impl Iterator<Item = ObjectId> {
-        let named = self.secrets().named_from(&Folded::of(prefix), None);
-        named.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, one)| one.id)
+        let entries = self.secrets().named_from(&Folded::of(prefix), None);
+        entries.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, secret)| secret.id)
     }
 
     pub(super) fn mount_of(&self, class: Class, object: &Versioned) -> Option<&Mount> {
@@ -42,15 +42,15 @@ impl State {
         if is_key(class, &object.name) {
             return VersionLimit::ONE;
         }
-        let of_mount = self.mount_of(class, object).map(|mount| mount.limit).unwrap_or_default();
-        let limit = object.limit.max(of_mount);
+        let mount_limit = self.mount_of(class, object).map(|mount| mount.limit).unwrap_or_default();
+        let limit = object.limit.max(mount_limit);
         if limit.setting() == 0 && object.name.is_path() { VersionLimit::OF_PATHS } else { limit }
     }
 
     /// Returns the rules for an object's new versions, including those of its mount.
     pub fn write_rules(&self, class: Class, object: &Versioned) -> WriteRules {
-        let of_mount = self.mount_of(class, object).map(|mount| mount.rules).unwrap_or_default();
-        object.lifecycle().rules.and(of_mount)
+        let mount_rules = self.mount_of(class, object).map(|mount| mount.rules).unwrap_or_default();
+        object.lifecycle().rules.and(mount_rules)
     }
 
     /// Rejects a rotation without a condition if the object requires check-and-set.
@@ -67,8 +67,8 @@ impl State {
 
     /// Returns how often polling clients should read a secret.
     pub fn refresh_secs(&self, secret: &Versioned) -> u32 {
-        let set = self.mount_of(Class::Secret, secret).map(|mount| mount.refresh_secs);
-        set.filter(|secs| *secs > 0).unwrap_or(REFRESH_SECS_DEFAULT)
+        let configured = self.mount_of(Class::Secret, secret).map(|mount| mount.refresh_secs);
+        configured.filter(|secs| *secs > 0).unwrap_or(REFRESH_SECS_DEFAULT)
     }
 
     pub(super) fn configure_mount(

@@ -20,16 +20,16 @@ impl State {
     pub fn version_statuses(&self, object: &Versioned) -> Vec<VersionStatus> {
         let lifecycle = object.lifecycle();
         let followed = LazyCell::new(|| self.followed([object]));
-        let kept = object.versions.iter().map(|one| (one.number, one.created_at, false));
-        let destroyed = lifecycle.destroyed.iter().map(|(number, at)| (*number, *at, true));
+        let retained = object.versions.iter().map(|version| (version.number, version.created_at, false));
+        let destroyed = lifecycle.destroyed.iter().map(|(number, created_at)| (*number, *created_at, true));
         let status = |(number, created_at, is_destroyed)| {
             let deleted_at =
                 lifecycle.deleted.get(&number).filter(|_| !followed.contains(&(object.id, number)));
             VersionStatus { number, created_at, deleted_at: deleted_at.copied(), is_destroyed }
         };
-        let mut all: Vec<_> = kept.chain(destroyed).map(status).collect();
-        all.sort_unstable_by_key(|status| status.number);
-        all
+        let mut statuses: Vec<_> = retained.chain(destroyed).map(status).collect();
+        statuses.sort_unstable_by_key(|status| status.number);
+        statuses
     }
 
     /// Returns the status of one retained or destroyed version.
@@ -61,7 +61,7 @@ impl State {
         // The deletion was stamped by another manager's clock, which may be ahead of `now`.
         let now = now.max(self.clock);
         let is_due = |(object, number): &(&Versioned, u32)| {
-            object.lifecycle().deleted.get(number).is_some_and(|at| *at <= now)
+            object.lifecycle().deleted.get(number).is_some_and(|deleted_at| *deleted_at <= now)
         };
         let due: Vec<_> = versions.into_iter().filter(is_due).collect();
         let followed = self.followed(due.iter().map(|(object, _)| *object));
@@ -70,9 +70,9 @@ impl State {
         let Some((object, number)) = deleted else { return Ok(()) };
         let kind = Class::Secret.into();
         let name = object.name.clone();
-        let why =
+        let reason =
             format!("deleted. To restore it: coffer secret undelete --version {number} '{name}'");
-        Err(Refusal::VersionNeeded { kind, name, number, why })
+        Err(Refusal::VersionNeeded { kind, name, number, why: reason })
     }
 
     /// Returns the versions that services, a canary or the API port depend on.
@@ -80,17 +80,17 @@ impl State {
         &self,
         objects: impl IntoIterator<Item = &'a Versioned>,
     ) -> BTreeSet<(ObjectId, u32)> {
-        let objects: BTreeMap<_, _> = objects.into_iter().map(|one| (one.id, one)).collect();
-        let mut seen = BTreeSet::new();
+        let objects: BTreeMap<_, _> = objects.into_iter().map(|object| (object.id, object)).collect();
+        let mut visited = BTreeSet::new();
         let services = objects.keys().flat_map(|id| self.services_granted(*id));
         let grants =
-            services.filter(|one| seen.insert(one.id)).flat_map(|one| &one.spec.task.grants);
+            services.filter(|service| visited.insert(service.id)).flat_map(|service| &service.spec.task.grants);
         let granted = grants.filter_map(|grant| {
             Some((grant.object, objects.get(&grant.object)?.resolve(&grant.version)?.number))
         });
-        let others = objects.values().flat_map(|one| {
-            let served = self.need_for_api_secret(one.id).map(|_| one.current());
-            served.into_iter().chain(one.canary_version()).map(|number| (one.id, number))
+        let others = objects.values().flat_map(|object| {
+            let served = self.need_for_api_secret(object.id).map(|_| object.current());
+            served.into_iter().chain(object.canary_version()).map(|number| (object.id, number))
         });
         granted.chain(others).collect()
     }
@@ -125,8 +125,8 @@ impl State {
     ) {
         let secs = self.write_rules(class, object).delete_after_secs;
         if secs > 0 {
-            let at = self.clock.plus(secs.saturating_mul(1_000_000_000));
-            object.change_lifecycle(|lifecycle| lifecycle.deleted.insert(number, at));
+            let deleted_at = self.clock.plus(secs.saturating_mul(1_000_000_000));
+            object.change_lifecycle(|lifecycle| lifecycle.deleted.insert(number, deleted_at));
         }
     }
 
@@ -151,8 +151,8 @@ impl State {
         for number in numbers {
             match mark {
                 Mark::Delete => secret.change_lifecycle(|lifecycle| {
-                    let at = lifecycle.deleted.entry(number).or_insert(stamp.at);
-                    *at = stamp.at.min(*at);
+                    let deleted_at = lifecycle.deleted.entry(number).or_insert(stamp.at);
+                    *deleted_at = stamp.at.min(*deleted_at);
                 }),
                 Mark::Undelete => {
                     secret.change_lifecycle(|lifecycle| lifecycle.deleted.remove(&number));
@@ -175,7 +175,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let kind = Class::Secret.into();
         let name = secret.name.clone();
-        let following = self.services_granted(secret.id).filter(|service| {
+        let dependents = self.services_granted(secret.id).filter(|service| {
             let running =
                 self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
             let indexes: BTreeSet<_> =
@@ -186,14 +186,14 @@ impl State {
             let mut versions = grants.filter_map(|grant| secret.resolve(&grant.version));
             versions.any(|version| numbers.contains(&version.number))
         });
-        let mut services: Vec<_> = following.map(|service| service.spec.name.to_string()).collect();
+        let mut services: Vec<_> = dependents.map(|service| service.spec.name.to_string()).collect();
         services.sort();
         if !services.is_empty() {
             return Err(Refusal::InUse { kind, name, services });
         }
         if let Some(number) = secret.canary_version().filter(|number| numbers.contains(number)) {
-            let why = "being tested by a canary: roll back to abort the canary first".to_owned();
-            return Err(Refusal::VersionNeeded { kind, name, number, why });
+            let reason = "being tested by a canary: roll back to abort the canary first".to_owned();
+            return Err(Refusal::VersionNeeded { kind, name, number, why: reason });
         }
         if numbers.contains(&secret.current()) { self.refuse_api_secret(secret) } else { Ok(()) }
     }

@@ -28,8 +28,8 @@ impl State {
                 return Ok(Node { role, raft_id: Some(stamp.index), confirmed: None, ..node });
             }
             (Role::Manager, None, Role::Worker) => {
-                let stays = |other: &Node| other.id != id && other.seat.demotion.is_none();
-                if !self.managers().any(|other| stays(other)) {
+                let stays_manager = |other: &Node| other.id != id && other.seat.demotion.is_none();
+                if !self.managers().any(|other| stays_manager(other)) {
                     return Err(Refusal::LastManager);
                 }
                 Some(Demotion::Requested)

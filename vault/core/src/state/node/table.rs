@@ -54,8 +54,8 @@ impl Members {
 
     /// Inserts a record, replacing any existing one for the same node.
     pub(in crate::state) fn insert(&mut self, node: Node) {
-        let listed = |node: &Node| (CatalogNode::of(node), node.has_confirmed_hostname());
-        if self.get(&node.id).is_none_or(|before| listed(before) != listed(&node)) {
+        let catalog_view = |node: &Node| (CatalogNode::of(node), node.has_confirmed_hostname());
+        if self.get(&node.id).is_none_or(|before| catalog_view(before) != catalog_view(&node)) {
             self.has_catalog_change = true;
         }
         self.forget_keys(node.id);

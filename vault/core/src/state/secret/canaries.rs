@@ -19,7 +19,7 @@ pub(in crate::state) fn require_untried(
     object: &Versioned,
     number: u32,
 ) -> Result<(), Refusal> {
-    let why = if object.pending().is_none_or(|pending| pending.number != number) {
+    let reason = if object.pending().is_none_or(|pending| pending.number != number) {
         "not pending, so a canary cannot test it: activate it without --canary"
     } else if object.canary > 0 {
         "already being tested by a canary: wait for it, or roll back to abort it"
@@ -28,19 +28,19 @@ pub(in crate::state) fn require_untried(
     };
     let kind = class.into();
     let name = object.name.clone();
-    Err(Refusal::VersionNeeded { kind, name, number, why: why.to_owned() })
+    Err(Refusal::VersionNeeded { kind, name, number, why: reason.to_owned() })
 }
 
 impl State {
     /// Rejects a canary that would pass at once, and so give services an untested version.
     pub(in crate::state) fn require_canary_service(
         &self,
-        together: &[Versioned],
+        objects: &[Versioned],
     ) -> Result<(), Refusal> {
-        let tried = || together.iter().filter(|object| object.canary > 0);
+        let canaries = || objects.iter().filter(|object| object.canary > 0);
         let current = VersionRef::Label(VersionLabel::current());
-        let granted = tried().find(|one| self.grants_of(one.id).any(|it| it.version == current));
-        let Some(object) = granted.filter(|_| !tried().any(|one| can_be_tried(self, one.id)))
+        let granted = canaries().find(|object| self.grants_of(object.id).any(|grant| grant.version == current));
+        let Some(object) = granted.filter(|_| !canaries().any(|object| can_be_tried(self, object.id)))
         else {
             return Ok(());
         };
@@ -80,11 +80,11 @@ impl State {
         rights: &Rights,
         action: &Action,
     ) -> Vec<(ObjectId, SubjectName)> {
-        let (class, tried): (_, Vec<_>) =
+        let (class, ids): (_, Vec<_>) =
             if let Action::Secret(SecretAction::Rotate(class, versions)) = action {
-                let tried =
+                let canaries =
                     versions.iter().filter(|version| version.canary > 0 && !version.activate);
-                (class, tried.map(|version| version.id).collect())
+                (class, canaries.map(|version| version.id).collect())
             } else if let Action::Secret(SecretAction::Activate(class, _, 1..)) = action {
                 (class, action.objects())
             } else {
@@ -95,7 +95,7 @@ impl State {
             let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
             Some((id, subjects.find(|name| self.may_write(name, *class, object, self.clock))?))
         };
-        tried.into_iter().filter_map(author).collect()
+        ids.into_iter().filter_map(author).collect()
     }
 
     /// Returns the subject that started an object's canary, if that subject has since lost write
@@ -111,22 +111,22 @@ impl State {
 
     fn may_write(
         &self,
-        who: &SubjectName,
+        subject: &SubjectName,
         class: Class,
         object: &Versioned,
         now: Timestamp,
     ) -> bool {
-        self.policy.rights_of_subject(who, now).may(Verb::Write, class, object.name.as_str())
+        self.policy.rights_of_subject(subject, now).may(Verb::Write, class, object.name.as_str())
     }
 
     /// Returns the outcome of the object's last canary, but only if that canary tested the newest
     /// version and the version was rolled back.
     pub(in crate::state) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
-        self.canary_outcome(object.id).filter(|last| {
-            last.result != CanaryResult::Passed
+        self.canary_outcome(object.id).filter(|outcome| {
+            outcome.result != CanaryResult::Passed
                 && object.canary == 0
-                && last.version.saturating_add(1) == object.next
-                && object.current() < last.version
+                && outcome.version.saturating_add(1) == object.next
+                && object.current() < outcome.version
         })
     }
 
@@ -146,18 +146,18 @@ impl State {
             after.activate(*version);
             self.protect_grants(class, before, &after).is_err()
         };
-        let why = "activating it would break a service that follows the 'previous' label";
-        let broken = || Failure { service: String::new(), reason: why.to_owned() };
-        let failure = failure.or_else(|| targets.iter().any(breaks_grants).then(broken));
-        let end = |(id, version): (ObjectId, u32)| {
+        let reason = "activating it would break a service that follows the 'previous' label";
+        let to_failure = || Failure { service: String::new(), reason: reason.to_owned() };
+        let failure = failure.or_else(|| targets.iter().any(breaks_grants).then(to_failure));
+        let finish = |(id, version): (ObjectId, u32)| {
             let object =
-                self.of_class(class).get(id).filter(|one| one.canary_version() == Some(version))?;
+                self.of_class(class).get(id).filter(|object| object.canary_version() == Some(version))?;
             let mut object = Versioned::clone(object);
             let number = if failure.is_some() { object.current() } else { version };
             self.make_current(&mut object, number);
             Some(object)
         };
-        if let Some(changed) = targets.into_iter().map(end).collect() {
+        if let Some(changed) = targets.into_iter().map(finish).collect() {
             let result = failure.map_or(CanaryResult::Passed, CanaryResult::Failed);
             self.put_with(stamp, class, changed, &result);
         }
@@ -205,7 +205,7 @@ impl State {
         let Some(to) = object.tags.get(&VersionLabel::previous()) else {
             return Err(Refusal::NoPrevious { kind: class.into(), name });
         };
-        let why = match self.reverted_canary(object) {
+        let reason = match self.reverted_canary(object) {
             Some(CanaryOutcome { version, .. }) if to < current => format!(
                 "active because the canary of version {version} was already rolled back. To go further back: coffer {class} activate {}@{to}",
                 quoted(&name)
@@ -219,6 +219,6 @@ impl State {
             ),
             None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
         };
-        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, why })
+        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, why: reason })
     }
 }

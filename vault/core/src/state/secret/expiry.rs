@@ -51,31 +51,31 @@ impl State {
         now: Timestamp,
         limit: usize,
     ) -> Vec<&ExpiringSecret> {
-        let mut next: Vec<&ExpiringSecret> = Vec::new();
+        let mut upcoming: Vec<&ExpiringSecret> = Vec::new();
         for ((warn_at, _), secret) in &self.secrets.expiring.0 {
             // A warning starts before the expiry, so all remaining secrets expire later.
-            if next.len() == limit && next.last().is_none_or(|last| last.expires_at <= *warn_at) {
+            if upcoming.len() == limit && upcoming.last().is_none_or(|last| last.expires_at <= *warn_at) {
                 break;
             }
-            let rank = next.partition_point(|one| one.expires_at <= secret.expires_at);
+            let rank = upcoming.partition_point(|other| other.expires_at <= secret.expires_at);
             if rank < limit
                 && secret.expires_at > now
                 && rights.may(Verb::See, Kind::Secret, &secret.name)
             {
-                next.insert(rank, secret);
-                next.truncate(limit);
+                upcoming.insert(rank, secret);
+                upcoming.truncate(limit);
             }
         }
-        next
+        upcoming
     }
 
     /// Returns the secrets that have expired or expire soon.
     pub fn expiry_troubles(&self, now: Timestamp) -> ExpiryTroubles {
         let due = self.secrets.expiring.0.iter().take_while(|((warn_at, _), _)| *warn_at <= now);
         let (mut expired, mut expiring): (Vec<ExpiringSecret>, _) =
-            due.map(|(_, one)| one.clone()).partition(|one| one.expires_at <= now);
-        expired.sort_by_key(|one| Reverse(one.expires_at));
-        expiring.sort_by_key(|one| one.expires_at);
+            due.map(|(_, secret)| secret.clone()).partition(|secret| secret.expires_at <= now);
+        expired.sort_by_key(|secret| Reverse(secret.expires_at));
+        expiring.sort_by_key(|secret| secret.expires_at);
         ExpiryTroubles { expired, expiring }
     }
 }

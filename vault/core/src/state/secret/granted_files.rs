@@ -33,14 +33,14 @@ impl State {
     ) -> Result<(), Refusal> {
         let mut broken = BTreeMap::<_, BTreeSet<_>>::new();
         for service in self.services_granted(before.id) {
-            if let Some(why) = self.breakage_of_service(service, before, after) {
-                broken.entry(why).or_default().insert(service.spec.name.to_string());
+            if let Some(reason) = self.breakage_of_service(service, before, after) {
+                broken.entry(reason).or_default().insert(service.spec.name.to_string());
             }
         }
-        let Some((why, services)) = broken.pop_first() else { return Ok(()) };
+        let Some((reason, services)) = broken.pop_first() else { return Ok(()) };
         let name = before.name.clone();
         let services = services.into_iter().collect();
-        Err(Refusal::BreaksGrants { kind: class.into(), name, why: why.to_string(), services })
+        Err(Refusal::BreaksGrants { kind: class.into(), name, why: reason.to_string(), services })
     }
 
     /// Checks a service's current spec, and the older ones that its tasks still run.
@@ -50,7 +50,7 @@ impl State {
         before: &Versioned,
         after: &Versioned,
     ) -> Option<Breakage<'a>> {
-        let of_spec = |spec: &'a TaskSpec| {
+        let check_spec = |spec: &'a TaskSpec| {
             let mut grants = spec.grants.iter().filter(|grant| grant.object == before.id);
             grants.find_map(|grant| breakage(grant, before, after))
         };
@@ -58,19 +58,19 @@ impl State {
             let mut tasks = self.tasks.of_service(service.id);
             tasks.any(|task| task.spec_index == index && !task.status.state.has_ended())
         };
-        let mut former = service.former.iter();
-        of_spec(&service.spec.task).or_else(|| {
-            former.find_map(|(index, spec)| of_spec(spec).filter(|_| is_running(*index)))
+        let mut old_specs = service.former.iter();
+        check_spec(&service.spec.task).or_else(|| {
+            old_specs.find_map(|(index, spec)| check_spec(spec).filter(|_| is_running(*index)))
         })
     }
 }
 
 /// Rejects a grant that its version, or the version of a running canary, cannot serve.
 pub(in crate::state) fn require_servable(grant: &Grant, object: &Versioned) -> Result<(), Refusal> {
-    let Some(why) = breakage(grant, object, object) else { return Ok(()) };
+    let Some(reason) = breakage(grant, object, object) else { return Ok(()) };
     let class = grant.class;
     let name = &object.name;
-    let text = format!("cannot grant {class} '{name}': {why}. Check the grant's field and version");
+    let text = format!("cannot grant {class} '{name}': {reason}. Check the grant's field and version");
     Err(RefusalKind::Invalid.because(text).into())
 }
 

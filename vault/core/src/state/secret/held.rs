@@ -44,8 +44,8 @@ impl State {
 
     /// Returns a service's name, or its ID if it has been removed and only its tasks remain.
     pub fn holder_name(&self, service: ServiceId) -> String {
-        let known = self.services.get(service.object());
-        known.map_or_else(|| service.to_string(), |service| service.spec.name.to_string())
+        let existing = self.services.get(service.object());
+        existing.map_or_else(|| service.to_string(), |service| service.spec.name.to_string())
     }
 
     /// Returns the versions that a new task is currently expected to receive.
@@ -58,9 +58,9 @@ impl State {
     /// Returns the time of the latest change to any secret or config that the spec refers to by
     /// version label.
     pub(crate) fn values_changed_at(&self, spec: &TaskSpec) -> Timestamp {
-        let follows =
+        let follows_label =
             |grant: &&Grant| grant.is_file() && matches!(grant.version, VersionRef::Label(_));
-        let objects = spec.grants.iter().filter(follows);
+        let objects = spec.grants.iter().filter(follows_label);
         let objects = objects.filter_map(|grant| self.of_class(grant.class).get(grant.object));
         objects.map(|object| object.meta.updated_at).max().unwrap_or_default()
     }
@@ -88,13 +88,13 @@ impl State {
         let reached = task.status.state;
         // Keep sending the spec of an exited task to a Docker Engine, because the engine keeps a
         // task's output only as long as the task is assigned to it.
-        let is_told = !reached.has_ended() || self.is_on_engine(task);
-        let spec = self.task_spec(task).filter(|_| is_told).cloned();
+        let needs_spec = !reached.has_ended() || self.is_on_engine(task);
+        let spec = self.task_spec(task).filter(|_| needs_spec).cloned();
         // Omit the spec of a stopping task if one of its secrets or configs was removed. This makes
         // the node delete the task's files.
         let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
-        let is_there = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
-        let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(is_there));
+        let exists = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
+        let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(exists));
         let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
         let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
         let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant, orders));
@@ -104,7 +104,7 @@ impl State {
             service_name: self.holder_name(task.service),
             labels: service.map_or_else(Labels::default, |service| service.spec.labels.clone()),
             slot: task.slot,
-            team: service.and_then(|one| one.team.as_ref()).map_or("", Names::prefix).to_owned(),
+            team: service.and_then(|service| service.team.as_ref()).map_or("", Names::prefix).to_owned(),
         };
         let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
         Assignment {
@@ -145,15 +145,15 @@ impl State {
             return self.version_on_engine(task, grant);
         }
         let is_new = task.status.state <= TaskState::Assigned;
-        let stays = task.desired == TaskState::Running;
-        if stays && (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
-            let tried =
+        let is_staying = task.desired == TaskState::Running;
+        if is_staying && (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
+            let canary_version =
                 Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant, orders));
-            return tried.or_else(|| self.version_of(grant));
+            return canary_version.or_else(|| self.version_of(grant));
         }
         // A task that has not started yet receives the versions that it was created with.
-        let begins = is_new && stays;
-        let held = task.held.iter().filter(|held| begins && grant.delivers(held));
+        let is_starting = is_new && is_staying;
+        let held = task.held.iter().filter(|held| is_starting && grant.delivers(held));
         held.map(|held| held.version).next()
     }
 
@@ -168,8 +168,8 @@ impl State {
         let held = task.held.iter().filter(|held| grant.delivers(held));
         let mut held = held.map(|held| held.version).peekable();
         let first = held.peek().copied();
-        let now = self.version_of(grant);
-        held.find(|version| Some(*version) == now).or(first)
+        let latest = self.version_of(grant);
+        held.find(|version| Some(*version) == latest).or(first)
     }
 
     /// Returns the pending version if this task was chosen to test it in a canary. Job tasks are
@@ -185,14 +185,14 @@ impl State {
     ) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         let current = VersionRef::Label(VersionLabel::current());
-        let is_current = |one: &Grant| one.object == object.id && one.version == current;
+        let is_current = |grant: &Grant| grant.object == object.id && grant.version == current;
         let has_current =
             || self.task_spec(task).is_some_and(|spec| spec.grants.iter().any(is_current));
-        let is_among_first = object.canary > 0
-            && self.services.get(task.service.object()).is_some_and(|of| !of.spec.is_job())
+        let is_chosen = object.canary > 0
+            && self.services.get(task.service.object()).is_some_and(|service| !service.spec.is_job())
             && (is_current(grant) || grant.is_standby() && has_current())
             && self.canary_rank(task, orders).is_some_and(|rank| rank < object.canary);
-        let pending = object.pending().filter(|_| is_among_first)?;
+        let pending = object.pending().filter(|_| is_chosen)?;
         Some(if grant.is_standby() { object.current() } else { pending.number })
     }
 
@@ -228,22 +228,22 @@ impl State {
     /// since those would fail on a bad version.
     fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
-        let is_tried = |held: &HeldVersion| {
+        let is_canary = |held: &HeldVersion| {
             !held.is_standby
                 && self
                     .any_value(held.object)
-                    .is_some_and(|one| one.canary_version() == Some(held.version))
+                    .is_some_and(|object| object.canary_version() == Some(held.version))
         };
         let rank = |task: &Arc<Task>| {
-            let used = self.volume_report(task.node).and_then(|report| report.volume(&name));
-            let consumers = used.map_or(&[][..], |used| &used.consumers);
-            let restarts = consumers.iter().any(|one| one.on_rotation == OnRotation::Restart);
-            let tries = task.held.iter().any(is_tried);
-            (Reverse([tries, self.is_ready(task.node), restarts, !consumers.is_empty()]), task.node)
+            let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
+            let consumers = usage.map_or(&[][..], |usage| &usage.consumers);
+            let has_restarts = consumers.iter().any(|consumer| consumer.on_rotation == OnRotation::Restart);
+            let holds_canary = task.held.iter().any(is_canary);
+            (Reverse([holds_canary, self.is_ready(task.node), has_restarts, !consumers.is_empty()]), task.node)
         };
-        let stays =
+        let is_staying =
             |task: &&Arc<Task>| task.desired < TaskState::Remove && !self.is_on_engine(task);
-        let ranked: BTreeSet<_> = self.tasks.of_service(service).filter(stays).map(rank).collect();
+        let ranked: BTreeSet<_> = self.tasks.of_service(service).filter(is_staying).map(rank).collect();
         let mut seen = BTreeSet::new();
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
@@ -255,18 +255,18 @@ impl State {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
         let held = held.and_then(|held| self.only_granted(task, held));
-        let last = self.task_spec(task).map_or(0, |spec| self.changed_last(&spec.grants));
-        let holds_others = held
+        let last_change = self.task_spec(task).map_or(0, |spec| self.changed_last(&spec.grants));
+        let has_held_change = held
             .as_ref()
-            .is_some_and(|held| *held != task.held || task.seen < report.seen.min(last));
-        let is_news = match task.status.state.cmp(&report.status.state) {
+            .is_some_and(|held| *held != task.held || task.seen < report.seen.min(last_change));
+        let has_changed = match task.status.state.cmp(&report.status.state) {
             Ordering::Less => true,
-            Ordering::Equal => holds_others,
+            Ordering::Equal => has_held_change,
             Ordering::Greater => false,
         };
         let container = self.container_of(task, &report.status);
         let status = TaskStatus { container, ..report.status };
-        is_news.then_some(TaskReport { status, held, ..report })
+        has_changed.then_some(TaskReport { status, held, ..report })
     }
 
     /// Returns the sanitized container status from a node's report, or `None` if the task is not
@@ -274,10 +274,10 @@ impl State {
     pub(in crate::state) fn container_of(
         &self,
         task: &Task,
-        said: &TaskStatus,
+        reported: &TaskStatus,
     ) -> Option<Arc<ContainerStatus>> {
-        let said = said.container.as_ref()?;
-        said.sanitized(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
+        let reported = reported.container.as_ref()?;
+        reported.sanitized(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
     }
 
     /// Filters the versions that a node reported down to those the task was granted, so that a node
@@ -290,7 +290,7 @@ impl State {
     ) -> Option<Vec<HeldVersion>> {
         let spec = self.task_spec(task)?;
         let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
-        let mut held = ordered(held.into_iter().filter(|one| granted.contains(&one.object)));
+        let mut held = ordered(held.into_iter().filter(|version| granted.contains(&version.object)));
         held.truncate(spec.grants.len());
         Some(held)
     }
@@ -322,9 +322,9 @@ impl State {
         for service in self.services_holding(object.id) {
             let tasks = self.tasks.of_service(service);
             let running = tasks.filter(|task| self.may_hold_unreported(task));
-            let Some(seen) = running.map(|task| task.seen).min() else { continue };
-            let moves = self.moves_followed(object, service).filter(|one| one.index > seen);
-            numbers.extend(moves.map(|one| one.number));
+            let Some(min_seen) = running.map(|task| task.seen).min() else { continue };
+            let moves = self.moves_followed(object, service).filter(|label_move| label_move.index > min_seen);
+            numbers.extend(moves.map(|label_move| label_move.number));
         }
         numbers
     }
@@ -354,9 +354,9 @@ impl State {
             let grants = grants.filter(|grant| grant.object == object.id);
             grants.map(|grant| grant.version.clone()).collect()
         });
-        object.versions.moves().iter().filter(move |one| {
-            let is_it = |version: &VersionRef| *version == VersionRef::Label(one.label.clone());
-            followed.as_ref().is_none_or(|followed| followed.iter().any(is_it))
+        object.versions.moves().iter().filter(move |label_move| {
+            let is_same_label = |version: &VersionRef| *version == VersionRef::Label(label_move.label.clone());
+            followed.as_ref().is_none_or(|followed| followed.iter().any(is_same_label))
         })
     }
 
@@ -369,8 +369,8 @@ impl State {
         matches: impl Fn(u32) -> bool,
     ) -> u64 {
         let moves = self.moves_followed(object, service);
-        let moves = moves.filter(|one| matches(one.number) && one.label != VersionLabel::standby());
-        moves.map(|one| one.index).max().unwrap_or(0)
+        let moves = moves.filter(|label_move| matches(label_move.number) && label_move.label != VersionLabel::standby());
+        moves.map(|label_move| label_move.index).max().unwrap_or(0)
     }
 
     /// Counts a service's tasks that hold or may hold a version. A task may hold the version if a
@@ -379,9 +379,9 @@ impl State {
         let until = self.last_move(object, service, |moved| moved == number);
         let held = HeldVersion::new(object.id, number);
         let tasks = self.tasks.of_service(service).filter(|task| {
-            let is_over = task.status.state.has_ended();
-            let is_unsaid = self.may_hold_unreported(task) && task.seen < until;
-            !is_over && (is_unsaid || task.held.contains(&held))
+            let has_ended = task.status.state.has_ended();
+            let is_unreported = self.may_hold_unreported(task) && task.seen < until;
+            !has_ended && (is_unreported || task.held.contains(&held))
         });
         u64::try_from(tasks.count()).unwrap_or(u64::MAX)
     }
@@ -408,11 +408,11 @@ impl State {
             }
             let kind = class.into();
             let name = object.name.clone();
-            let why = format!(
+            let reason = format!(
                 "held by a container or a systemd unit: see 'coffer {class} versions {}', or use --force",
                 crate::words::quoted(&name)
             );
-            return Err(Refusal::VersionNeeded { kind, name, number, why });
+            return Err(Refusal::VersionNeeded { kind, name, number, why: reason });
         }
         holders.sort_by(|a, b| a.service.cmp(&b.service));
         let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);

@@ -83,7 +83,7 @@ impl Service {
         let current = VersionRef::Label(VersionLabel::current());
         let mut grants = self.spec.task.grants.iter().filter(|grant| grant.delivers(held));
         grants.any(|grant| {
-            object.resolve(&grant.version).is_some_and(|one| one.number == version)
+            object.resolve(&grant.version).is_some_and(|resolved| resolved.number == version)
                 || grant.version == current && object.canary_version() == Some(version)
                 || held.is_standby && object.canary > 0 && object.current() == version
         })
@@ -99,7 +99,7 @@ fn is_latest(object: &Versioned, held: &HeldVersion) -> bool {
 /// removed.
 fn is_outdated(service: Option<&Service>, object: &Versioned, held: &[HeldVersion]) -> bool {
     held.iter().any(|held| {
-        !is_latest(object, held) && !service.is_some_and(|one| one.expects(object, held))
+        !is_latest(object, held) && !service.is_some_and(|service| service.expects(object, held))
     })
 }
 
@@ -108,8 +108,8 @@ fn versions_of(
     held: &[HeldVersion],
     object: ObjectId,
 ) -> impl Iterator<Item = (u32, &[HeldVersion])> {
-    HeldVersion::grouped(held).filter_map(move |same| {
-        Some((same.first().filter(|held| held.object == object)?.version, same))
+    HeldVersion::grouped(held).filter_map(move |group| {
+        Some((group.first().filter(|held| held.object == object)?.version, group))
     })
 }
 
@@ -124,11 +124,11 @@ impl State {
     pub fn holdings(&self, object: &Versioned) -> Vec<Holding> {
         let services = self.services_holding(object.id).into_iter();
         let tasks = services.flat_map(|service| self.tasks.of_service(service));
-        let of_tasks = tasks.flat_map(|task| {
+        let task_holdings = tasks.flat_map(|task| {
             versions_of(&task.held, object.id)
                 .map(|(version, held)| self.task_holding(task, object, version, held))
         });
-        of_tasks.chain(self.consumer_holdings(object)).collect()
+        task_holdings.chain(self.consumer_holdings(object)).collect()
     }
 
     fn task_holding(
@@ -149,7 +149,7 @@ impl State {
         let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
         let service = self.holder_name(task.service);
         let reported = self.volume_report(task.node).and_then(|report| report.volume(&service));
-        let is_stale = reported.is_some_and(|one| held.iter().any(|held| one.predates(*held)));
+        let is_stale = reported.is_some_and(|usage| held.iter().any(|held| usage.predates(*held)));
         let lag = lag.or_else(|| is_stale.then_some(Lag::Unconfirmed));
         Holding { version, kind, name: task.name(&service), service, node: task.node, lag }
     }
@@ -157,16 +157,16 @@ impl State {
     /// Returns the containers and units that hold a version of an object.
     pub fn consumer_holdings(&self, object: &Versioned) -> Vec<Holding> {
         let mut holdings = Vec::new();
-        for (node, one, consumer) in self.consumers_holding(object.id) {
-            let service = self.service_named(&one.volume);
+        for (node, usage, consumer) in self.consumers_holding(object.id) {
+            let service = self.service_named(&usage.volume);
             holdings.extend(versions_of(&consumer.held, object.id).map(|(version, held)| {
                 Holding {
                     version,
                     kind: consumer.kind,
-                    service: one.volume.clone(),
+                    service: usage.volume.clone(),
                     name: consumer.name.clone(),
                     node,
-                    lag: is_outdated(service, object, held).then(|| self.lag(node, one, consumer)),
+                    lag: is_outdated(service, object, held).then(|| self.lag(node, usage, consumer)),
                 }
             }));
         }
@@ -179,7 +179,7 @@ impl State {
     ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
         self.volume_reports.holding(object).flat_map(|(node, report)| {
             let uses = report.volumes.iter();
-            uses.flat_map(move |one| one.consumers.iter().map(move |its| (node, one, its)))
+            uses.flat_map(move |usage| usage.consumers.iter().map(move |consumer| (node, usage, consumer)))
         })
     }
 
@@ -188,15 +188,15 @@ impl State {
         &self,
         object: ObjectId,
     ) -> impl Iterator<Item = &HeldVersion> {
-        let held = self.consumers_holding(object).flat_map(|(.., one)| &one.held);
+        let held = self.consumers_holding(object).flat_map(|(.., consumer)| &consumer.held);
         held.filter(move |held| held.object == object)
     }
 
-    pub(in crate::state) fn lag(&self, node: NodeId, one: &VolumeUse, consumer: &Consumer) -> Lag {
+    pub(in crate::state) fn lag(&self, node: NodeId, usage: &VolumeUse, consumer: &Consumer) -> Lag {
         match (consumer.kind, consumer.on_rotation) {
             _ if !self.is_ready(node) => Lag::NodeDown,
             (_, OnRotation::Restart) => {
-                self.restart_failure(&one.volume).map_or(Lag::AwaitsRestart, Lag::RestartFailed)
+                self.restart_failure(&usage.volume).map_or(Lag::AwaitsRestart, Lag::RestartFailed)
             }
             (HolderKind::Unit, _) => Lag::NeedsRestart,
             _ => Lag::Delivering,
@@ -206,8 +206,8 @@ impl State {
     /// Returns a description of the failure that stopped a volume's rolling restart, if there was
     /// one.
     pub fn restart_failure(&self, volume: &str) -> Option<String> {
-        self.volume_uses(volume).find_map(|(node, one)| match &one.restart {
-            Restart::Failed(reason) if self.shows_newest(one) => {
+        self.volume_uses(volume).find_map(|(node, usage)| match &usage.restart {
+            Restart::Failed(reason) if self.shows_newest(usage) => {
                 Some(format!("on {}, {reason}", self.node_name(node)))
             }
             Restart::Failed(_) | Restart::Idle | Restart::Wanted | Restart::Granted => None,
@@ -220,18 +220,18 @@ impl State {
     }
 
     /// Returns a warning for each of these nodes whose report of containers and units may be
-    /// incomplete. Only volumes for which `matters` returns true are considered.
+    /// incomplete. Only volumes for which `is_relevant` returns true are considered.
     pub fn holder_blind_spots(
         &self,
         nodes: BTreeSet<NodeId>,
-        matters: impl Fn(&VolumeUse) -> bool,
+        is_relevant: impl Fn(&VolumeUse) -> bool,
     ) -> Vec<String> {
         let explain = |node| {
             let name = self.node_name(node);
             if !self.is_ready(node) {
                 return Some(format!("{name} is down: showing the holders that it last reported"));
             }
-            let reason = self.volume_report(node)?.blind_spot_for(&matters)?;
+            let reason = self.volume_report(node)?.blind_spot_for(&is_relevant)?;
             Some(format!("holders on {name} may be missing: {reason}"))
         };
         nodes.into_iter().filter_map(explain).collect()
@@ -259,7 +259,7 @@ impl State {
             let kind = if is_volume { "volume" } else { "service" };
             Some(format!("opens by {kind} {name} are not recorded: {reason}"))
         };
-        let copy = |grant: &Grant| {
+        let describe_copy = |grant: &Grant| {
             if grant.object == object {
                 grant.variable.as_ref()?;
                 return Some(format!(
@@ -269,53 +269,53 @@ impl State {
             self.any_value(grant.object).filter(|other| other.is_template)?;
             Some(format!("{name} may read it through the template {}", grant.name))
         };
-        let copies = service.spec.task.grants.iter().filter_map(copy);
+        let copies = service.spec.task.grants.iter().filter_map(describe_copy);
         self.nodes_running(service).into_iter().filter_map(explain).chain(copies).collect()
     }
 
     /// Collects the node and rotation problems that `coffer status` warns about.
     pub fn delivery_troubles(&self, now: Timestamp) -> DeliveryTroubles {
         let down =
-            self.nodes().filter(|one| one.role == Role::Worker && one.status == NodeStatus::Down);
+            self.nodes().filter(|node| node.role == Role::Worker && node.status == NodeStatus::Down);
         let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
-        let failed = uses.filter(|one| matches!(one.restart, Restart::Failed(_)));
-        let failed: BTreeSet<&String> = failed.map(|one| &one.volume).collect();
+        let failed = uses.filter(|usage| matches!(usage.restart, Restart::Failed(_)));
+        let failed: BTreeSet<&String> = failed.map(|usage| &usage.volume).collect();
         let failed = failed.into_iter().filter(|name| self.restart_failure(name).is_some());
-        let mut troubles = DeliveryTroubles {
+        let mut problems = DeliveryTroubles {
             down_workers: down.map(|node| node.hostname.clone()).collect(),
             failed_restarts: failed.cloned().collect(),
             slow_to_stop: self.slow_to_stop(now),
             ..DeliveryTroubles::default()
         };
-        let of_consumers = self.volume_reports().flat_map(|(_, report)| report.held());
-        let held = self.tasks.iter().flat_map(|task| &task.held).chain(of_consumers);
+        let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
+        let held = self.tasks.iter().flat_map(|task| &task.held).chain(consumed);
         let old = held
-            .filter(|held| self.any_value(held.object).is_some_and(|one| !is_latest(one, held)));
+            .filter(|held| self.any_value(held.object).is_some_and(|object| !is_latest(object, held)));
         for (class, object) in self.values_of(old.map(|held| held.object).collect()) {
             if self.has_lasting_lag(object, now) {
-                troubles.lagging.push((class, object.name.to_string()));
+                problems.lagging.push((class, object.name.to_string()));
             }
         }
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
             let outcome =
-                self.reverted_canary(object).filter(|one| object.version(one.version).is_some());
-            if outcome.is_some_and(|one| matches!(one.result, CanaryResult::Failed(_))) {
-                troubles.failed_canaries.push((class, object.name.to_string()));
+                self.reverted_canary(object).filter(|outcome| object.version(outcome.version).is_some());
+            if outcome.is_some_and(|outcome| matches!(outcome.result, CanaryResult::Failed(_))) {
+                problems.failed_canaries.push((class, object.name.to_string()));
             }
         }
-        troubles
+        problems
     }
 
     fn values_of(&self, ids: BTreeSet<ObjectId>) -> impl Iterator<Item = (Class, &Versioned)> {
         ids.into_iter().filter_map(|id| {
-            let of = |class| Some((class, self.of_class(class).get(id)?.as_ref()));
-            of(Class::Secret).or_else(|| of(Class::Config))
+            let lookup = |class| Some((class, self.of_class(class).get(id)?.as_ref()));
+            lookup(Class::Secret).or_else(|| lookup(Class::Config))
         })
     }
 
     fn has_lasting_lag(&self, object: &Versioned, now: Timestamp) -> bool {
         let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
-        self.holdings(object).into_iter().filter_map(|one| one.lag).any(|lag| match lag {
+        self.holdings(object).into_iter().filter_map(|holding| holding.lag).any(|lag| match lag {
             Lag::NodeDown | Lag::NeedsRestart | Lag::RestartFailed(_) => true,
             Lag::Delivering | Lag::Unconfirmed | Lag::AwaitsRestart => is_late,
             Lag::Pinned => false,

@@ -39,7 +39,7 @@ impl State {
             return Ok(Outcome::Done);
         };
         let id = secret.id;
-        let taken = match (due, action) {
+        let result = match (due, action) {
             (DueStep::Create, RotationAction::Create(version)) if version.number == secret.next => {
                 self.refuse_old_keys([&version.sealed].into_iter())?;
                 // The user and the other fields were chosen from the version that was current.
@@ -54,7 +54,7 @@ impl State {
             (DueStep::Create, _) => return Ok(Outcome::Done),
             (due, _) => self.take_step(stamp, secret, &mut rotation, due),
         };
-        let detail = taken.unwrap_or_else(|refusal| {
+        let detail = result.unwrap_or_else(|refusal| {
             let reason = Rights::default().redact(refusal).to_string();
             self.fail(stamp, &mut rotation, Failure { service: String::new(), reason })
         });
@@ -129,10 +129,10 @@ impl State {
                 rotation.trouble = Some(due::halted(&secret, version));
                 format!("halted: the canary of v{version} failed")
             }
-            DueStep::Report(trouble) => {
-                (rotation.failures, rotation.retry_at, rotation.trouble) = (0, None, trouble);
+            DueStep::Report(problem) => {
+                (rotation.failures, rotation.retry_at, rotation.trouble) = (0, None, problem);
                 self.audited_trouble(rotation)
-                    .map_or_else(|| "is no longer stuck".to_owned(), |why| format!("stuck: {why}"))
+                    .map_or_else(|| "is no longer stuck".to_owned(), |reason| format!("stuck: {reason}"))
             }
         })
     }
@@ -179,9 +179,9 @@ impl State {
     ) -> Result<String, Refusal> {
         self.refuse_deleted(before, version, stamp.at)?;
         let mut secret = before.clone();
-        let wanted = rotation.schedule.canary;
+        let requested = rotation.schedule.canary;
         // A canary that no task takes part in must not be reported as passed.
-        let tasks = if can_be_tried(self, before.id) { wanted } else { 0 };
+        let tasks = if can_be_tried(self, before.id) { requested } else { 0 };
         if tasks == 0 {
             self.make_current(&mut secret, version);
         } else {
@@ -190,7 +190,7 @@ impl State {
         self.protect_grants(Class::Secret, before, &secret)?;
         self.put(stamp, Class::Secret, vec![secret]);
         if tasks == 0 {
-            let note = if wanted == 0 { "" } else { "; no service could take part in a canary" };
+            let note = if requested == 0 { "" } else { "; no service could take part in a canary" };
             return Ok(rotation.complete(version, stamp.at) + note);
         }
         self.canary_authors.extend(rotation.author.clone().map(|author| (before.id, author)));
@@ -241,7 +241,7 @@ impl Versioned {
     /// Rejects a write, activation or rollback while a round tests its version. The job's result
     /// would no longer say anything about the versions that tasks get.
     pub(in crate::state) fn refuse_during_round(&self) -> Result<(), Refusal> {
-        let Some(RoundStep::Testing { .. }) = self.rotation().map(|one| one.step) else {
+        let Some(RoundStep::Testing { .. }) = self.rotation().map(|rotation| rotation.step) else {
             return Ok(());
         };
         Err(invalid(format!(

@@ -93,37 +93,37 @@ impl State {
     pub fn recipients(&self, object: &Versioned) -> BTreeMap<String, RecipientGroup> {
         let mut groups = BTreeMap::new();
         let mut orders = CanaryOrders::default();
-        let mut on_nodes = BTreeMap::new();
+        let mut by_node = BTreeMap::new();
         for id in self.services_holding(object.id) {
             let service = self.services.get(id.object()).map(AsRef::as_ref);
             let name = self.holder_name(id);
             let granted = deliveries(service, object);
-            let lasting = service.filter(|one| !granted.is_empty() && !one.spec.is_job());
-            let mut missing = lasting.map_or(0, |one| wanted_tasks(self, one));
+            let long_running = service.filter(|service| !granted.is_empty() && !service.spec.is_job());
+            let mut missing = long_running.map_or(0, |service| wanted_tasks(self, service));
             let mut recipients = Vec::new();
             for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
                 missing = missing.saturating_sub(1);
-                let wanted = self.with_canary(task, granted.clone(), &mut orders);
-                on_nodes.entry((id, task.node)).or_insert_with(|| wanted.clone());
-                let versions = Comparison::new(object, &task.held, wanted);
+                let expected = self.with_canary(task, granted.clone(), &mut orders);
+                by_node.entry((id, task.node)).or_insert_with(|| expected.clone());
+                let versions = Comparison::new(object, &task.held, expected);
                 recipients.extend(self.task_recipient(task, &name, &versions));
             }
             if !granted.is_empty() || !recipients.is_empty() {
                 groups.insert(name, RecipientGroup { recipients, missing });
             }
         }
-        for (node, used, consumer) in self.consumers_holding(object.id) {
+        for (node, usage, consumer) in self.consumers_holding(object.id) {
             if !consumer.held.iter().any(|held| held.object == object.id) {
                 continue;
             }
-            let service = self.service_named(&used.volume);
-            let wanted = service.and_then(|one| on_nodes.get(&(one.id, node))).cloned();
-            let wanted = wanted.unwrap_or_else(|| deliveries(service, object));
-            let versions = Comparison::new(object, &consumer.held, wanted).of_loaded_files();
-            let lags = versions.has_unwanted() || !self.is_ready(node);
-            let lag = lags.then(|| RecipientStatus::Lagging(self.lag(node, used, consumer)));
+            let service = self.service_named(&usage.volume);
+            let expected = service.and_then(|service| by_node.get(&(service.id, node))).cloned();
+            let expected = expected.unwrap_or_else(|| deliveries(service, object));
+            let versions = Comparison::new(object, &consumer.held, expected).of_loaded_files();
+            let is_lagging = versions.has_unwanted() || !self.is_ready(node);
+            let lag = is_lagging.then(|| RecipientStatus::Lagging(self.lag(node, usage, consumer)));
             let recipient = versions.recipient(consumer.kind, consumer.name.clone(), node, lag);
-            groups.entry(used.volume.clone()).or_default().recipients.push(recipient);
+            groups.entry(usage.volume.clone()).or_default().recipients.push(recipient);
         }
         groups
     }
@@ -141,8 +141,8 @@ impl State {
         orders: &mut CanaryOrders,
     ) -> Deliveries<'a> {
         if self.gets_live_updates(task) {
-            for (grant, wanted) in &mut granted {
-                wanted.version = self.tried_by(task, grant, orders).unwrap_or(wanted.version);
+            for (grant, expected) in &mut granted {
+                expected.version = self.tried_by(task, grant, orders).unwrap_or(expected.version);
             }
         }
         granted
@@ -167,10 +167,10 @@ impl State {
                 Some(self.running_lag(service, task, versions.object))
             }
             Some(_) => reported
-                .filter(|used| versions.held.iter().any(|held| used.predates(*held)))
+                .filter(|usage| versions.held.iter().any(|held| usage.predates(*held)))
                 .map(|_| RecipientStatus::Lagging(Lag::Unconfirmed)),
         };
-        let is_volume = service.is_some_and(|one| one.spec.is_volume());
+        let is_volume = service.is_some_and(|service| service.spec.is_volume());
         let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
         let mut recipient = versions.recipient(kind, task.name(name), task.node, lag);
         if task.status.state < TaskState::Starting {
@@ -189,7 +189,7 @@ impl State {
             RecipientStatus::Lagging(Lag::Delivering)
         } else if service.spec.is_job() {
             RecipientStatus::JobRunning
-        } else if service.update.as_ref().is_some_and(|one| one.progress == Progress::Paused) {
+        } else if service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused) {
             RecipientStatus::UpdatePaused
         } else {
             RecipientStatus::Lagging(Lag::AwaitsRestart)
@@ -198,21 +198,21 @@ impl State {
 }
 
 impl<'a> Comparison<'a> {
-    fn new(object: &'a Versioned, held: &[HeldVersion], wanted: Deliveries<'a>) -> Self {
+    fn new(object: &'a Versioned, held: &[HeldVersion], expected: Deliveries<'a>) -> Self {
         let held = held.iter().filter(|held| held.object == object.id).copied().collect();
-        Self { object, held, wanted }
+        Self { object, held, wanted: expected }
     }
 
     /// Ignores the grants that a consumer does not use. A unit may load only some of the files.
     fn of_loaded_files(mut self) -> Self {
         if !self.has_unwanted() {
-            self.wanted.retain(|(_, wanted)| self.held.contains(wanted));
+            self.wanted.retain(|(_, expected)| self.held.contains(expected));
         }
         self
     }
 
     fn wants(&self, held: &HeldVersion) -> bool {
-        self.wanted.iter().any(|(_, wanted)| wanted == held)
+        self.wanted.iter().any(|(_, expected)| expected == held)
     }
 
     fn has_unwanted(&self) -> bool {
@@ -220,7 +220,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn lacks_wanted(&self) -> bool {
-        !self.wanted.iter().all(|(_, wanted)| self.held.contains(wanted))
+        !self.wanted.iter().all(|(_, expected)| self.held.contains(expected))
     }
 
     fn recipient(
@@ -230,29 +230,29 @@ impl<'a> Comparison<'a> {
         node: NodeId,
         lag: Option<RecipientStatus>,
     ) -> Recipient {
-        let (grant, wanted) = self.wanted.first().copied().unzip();
+        let (grant, expected) = self.wanted.first().copied().unzip();
         let mut held = self.held.clone();
-        held.sort_by_key(|held| (Some(*held) != wanted, held.is_standby, self.wants(held)));
+        held.sort_by_key(|held| (Some(*held) != expected, held.is_standby, self.wants(held)));
         let mut held: Vec<_> = held.iter().map(|held| held.version).collect();
         held.dedup();
-        let wanted = wanted.map(|wanted| wanted.version);
-        let is_canary = grant.is_some_and(is_current) && wanted == self.object.canary_version();
+        let expected = expected.map(|expected| expected.version);
+        let is_canary = grant.is_some_and(is_current) && expected == self.object.canary_version();
         let exempt = grant.filter(|grant| !is_current(grant));
         let exempt = exempt.map(|grant| RecipientStatus::Exempt(grant.version.clone()));
         let status = lag.or(exempt).unwrap_or(RecipientStatus::Settled);
-        Recipient { kind, name, node, held, wanted, is_canary, status }
+        Recipient { kind, name, node, held, wanted: expected, is_canary, status }
     }
 }
 
 fn deliveries<'a>(service: Option<&'a Service>, object: &Versioned) -> Deliveries<'a> {
-    let grants = service.into_iter().flat_map(|one| &one.spec.task.grants);
-    let mut all: Deliveries<'a> = grants
+    let grants = service.into_iter().flat_map(|service| &service.spec.task.grants);
+    let mut deliveries: Deliveries<'a> = grants
         .filter(|grant| grant.object == object.id && grant.is_file())
         .filter_map(|grant| Some((grant, grant.held(object.resolve(&grant.version)?.number))))
         .collect();
-    all.sort_by_key(|(grant, held)| (!is_current(grant), held.is_standby, held.version));
-    all.dedup_by_key(|(grant, _)| grant.version.clone());
-    all
+    deliveries.sort_by_key(|(grant, held)| (!is_current(grant), held.is_standby, held.version));
+    deliveries.dedup_by_key(|(grant, _)| grant.version.clone());
+    deliveries
 }
 
 fn is_current(grant: &Grant) -> bool {

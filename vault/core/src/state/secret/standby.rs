@@ -43,22 +43,22 @@ impl State {
                 format!("a canary is testing version {version}: wait for it, or roll it back");
             obstacle("", reason, false)
         });
-        let wanted = HeldVersion::new(secret.id, secret.current());
-        most_urgent(pins.chain(canary).chain(HolderSearch { state: self, secret, wanted }.run()))
+        let expected = HeldVersion::new(secret.id, secret.current());
+        most_urgent(pins.chain(canary).chain(HolderSearch { state: self, secret, wanted: expected }.run()))
     }
 
     /// Returns `None` only if every task, container and unit that was granted `standby` has the
     /// pending version. Jobs do not count.
     pub(in crate::state) fn lacking_pending(&self, secret: &Versioned) -> Option<Obstacle> {
-        let wanted = HeldVersion { object: secret.id, version: secret.standby(), is_standby: true };
-        HolderSearch { state: self, secret, wanted }.run()
+        let expected = HeldVersion { object: secret.id, version: secret.standby(), is_standby: true };
+        HolderSearch { state: self, secret, wanted: expected }.run()
     }
 
     /// Returns whether a task on a lost node must not be orphaned. It may still be running with a
     /// scheduled secret, and its record is what keeps that version valid.
     pub(crate) fn is_awaited_by_rotation(&self, task: &Task) -> bool {
         let is_scheduled =
-            |id: ObjectId| self.any_value(id).is_some_and(|one| one.rotation().is_some());
+            |id: ObjectId| self.any_value(id).is_some_and(|object| object.rotation().is_some());
         self.is_unreachable(task.node) && task.held.iter().any(|held| is_scheduled(held.object))
     }
 
@@ -77,8 +77,8 @@ impl HolderSearch<'_> {
         let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
-        let of_tasks = services.iter().filter_map(|service| self.among_tasks(*service));
-        most_urgent(of_tasks.chain(nodes.into_iter().filter_map(|node| self.among_volumes(node))))
+        let task_blockers = services.iter().filter_map(|service| self.among_tasks(*service));
+        most_urgent(task_blockers.chain(nodes.into_iter().filter_map(|node| self.among_volumes(node))))
     }
 
     fn covers(&self, held: &HeldVersion) -> bool {
@@ -90,18 +90,18 @@ impl HolderSearch<'_> {
     }
 
     fn among_tasks(&self, id: ServiceId) -> Option<Obstacle> {
-        let Self { state, secret, wanted } = self;
+        let Self { state, secret, wanted: expected } = self;
         let service = state.services.get(id.object());
-        if wanted.is_standby && service.is_some_and(|service| service.spec.is_job()) {
+        if expected.is_standby && service.is_some_and(|service| service.spec.is_job()) {
             return None;
         }
         let mut grants =
-            service.iter().flat_map(|one| one.task_specs()).flat_map(|one| &one.grants);
-        let is_granted = grants.any(|grant| grant.delivers(wanted));
-        let moved = state.last_move(secret, id, |number| number != wanted.version);
+            service.iter().flat_map(|service| service.task_specs()).flat_map(|spec| &spec.grants);
+        let is_granted = grants.any(|grant| grant.delivers(expected));
+        let moved_index = state.last_move(secret, id, |number| number != expected.version);
         let blocking = state.tasks.of_service(id).filter(|task| {
             let is_in_transit =
-                !wanted.is_standby && state.may_hold_unreported(task) && task.seen < moved;
+                !expected.is_standby && state.may_hold_unreported(task) && task.seen < moved_index;
             // The task was orphaned before the secret had a schedule.
             let is_lost =
                 task.status.state == TaskState::Orphaned && state.is_unreachable(task.node);
@@ -119,28 +119,28 @@ impl HolderSearch<'_> {
 
     fn among_volumes(&self, node: NodeId) -> Option<Obstacle> {
         let report = self.state.volume_report(node)?;
-        let of_consumers = report.volumes.iter().filter_map(|one| {
-            let behind = one.consumers.iter().filter(|consumer| self.is_behind(&consumer.held));
-            let first = behind.min_by_key(|consumer| !needs_manual_restart(consumer))?;
-            Some(self.of_consumer(node, &one.volume, first))
+        let consumer_blockers = report.volumes.iter().filter_map(|usage| {
+            let outdated = usage.consumers.iter().filter(|consumer| self.is_behind(&consumer.held));
+            let first = outdated.min_by_key(|consumer| !needs_manual_restart(consumer))?;
+            Some(self.of_consumer(node, &usage.volume, first))
         });
         // A container or unit may have started with these versions since the report.
-        let stale = report.volumes.iter().find(|one| self.is_behind(&one.shown)).map(|one| {
+        let stale = report.volumes.iter().find(|usage| self.is_behind(&usage.shown)).map(|usage| {
             self.behind(
-                &one.volume,
-                &format!("volume {}", one.volume),
+                &usage.volume,
+                &format!("volume {}", usage.volume),
                 node,
                 "check that node's log",
             )
         });
-        let matters = |one: &VolumeUse| {
-            let consumed = one.consumers.iter().flat_map(|consumer| &consumer.held);
-            one.shown.iter().chain(consumed).any(|held| self.covers(held))
+        let is_relevant = |usage: &VolumeUse| {
+            let consumed = usage.consumers.iter().flat_map(|consumer| &consumer.held);
+            usage.shown.iter().chain(consumed).any(|held| self.covers(held))
         };
-        let blind = report.blind_spot_for(matters).map(|why| {
-            self.behind("", "a container or unit", node, &format!("repair that node ({why})"))
+        let blind_spot = report.blind_spot_for(is_relevant).map(|reason| {
+            self.behind("", "a container or unit", node, &format!("repair that node ({reason})"))
         });
-        most_urgent(of_consumers.chain(stale).chain(blind))
+        most_urgent(consumer_blockers.chain(stale).chain(blind_spot))
     }
 
     fn of_consumer(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Obstacle {
@@ -148,9 +148,9 @@ impl HolderSearch<'_> {
             needs_manual_restart(consumer) || self.state.restart_failure(volume).is_some();
         let action = if is_stuck { "restart it" } else { "wait for it" };
         let advice = format!("{action}, and see 'coffer volume ps {volume}'");
-        let found =
+        let blocker =
             self.behind(volume, &format!("{} {}", consumer.kind, consumer.name), node, &advice);
-        Obstacle { is_lasting: found.is_lasting || is_stuck, ..found }
+        Obstacle { is_lasting: blocker.is_lasting || is_stuck, ..blocker }
     }
 
     /// Describes a holder that is behind. `advice` applies unless its node is down.
@@ -162,8 +162,8 @@ impl HolderSearch<'_> {
         } else {
             "may still use an old version"
         };
-        let if_down = format!("the node is down, so start it or run 'coffer node rm {host}'");
-        let advice = if is_down { &if_down } else { advice };
+        let down_advice = format!("the node is down, so start it or run 'coffer node rm {host}'");
+        let advice = if is_down { &down_advice } else { advice };
         obstacle(service, format!("{holder} on {host} {problem}: {advice}"), is_down)
     }
 
@@ -177,7 +177,7 @@ fn pin(service: &Service, secret: &Versioned) -> Option<Obstacle> {
     let is_pin = |grant: &&Grant| {
         grant.object == secret.id
             && !grant.is_standby()
-            && secret.resolve(&grant.version).is_some_and(|one| one.number != secret.current())
+            && secret.resolve(&grant.version).is_some_and(|version| version.number != secret.current())
     };
     let version = &service.spec.task.grants.iter().find(is_pin)?.version;
     let kind = if service.spec.is_volume() { "volume" } else { "service" };
@@ -197,6 +197,6 @@ fn obstacle(service: &str, reason: String, is_lasting: bool) -> Obstacle {
 }
 
 /// Returns the first persistent obstacle, or the first obstacle if none is persistent.
-fn most_urgent(all: impl Iterator<Item = Obstacle>) -> Option<Obstacle> {
-    all.min_by_key(|one| !one.is_lasting)
+fn most_urgent(blockers: impl Iterator<Item = Obstacle>) -> Option<Obstacle> {
+    blockers.min_by_key(|blocker| !blocker.is_lasting)
 }

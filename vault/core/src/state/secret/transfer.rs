@@ -23,15 +23,15 @@ impl Rights {
     pub fn find_source<'a>(
         &self,
         state: &'a State,
-        how: Transfer,
+        transfer: Transfer,
         reference: &str,
         target: &SecretName,
     ) -> Result<&'a Arc<Versioned>, Refusal> {
         let source = self.find_secret(state, Class::Secret, reference)?;
-        let needs = state.needs_to_transfer(how, source.id, target);
+        let needs = state.needs_to_transfer(transfer, source.id, target);
         needs.iter().try_for_each(|need| self.require(need))?;
-        state.require_transferable(how, source, target)?;
-        if how == Transfer::Copy {
+        state.require_transferable(transfer, source, target)?;
+        if transfer == Transfer::Copy {
             state.refuse_deleted(source, source.current(), state.clock)?;
         }
         Ok(source)
@@ -43,13 +43,13 @@ impl State {
     /// target, and therefore needs both of those rights on the source.
     pub(in crate::state) fn needs_to_transfer(
         &self,
-        how: Transfer,
+        transfer: Transfer,
         source: ObjectId,
         target: &SecretName,
     ) -> Vec<RequiredRight> {
         let on_source = |verb| self.need_on_value(verb, Class::Secret, source);
         let mut needs: Vec<_> = [Verb::Read, Verb::Use].into_iter().filter_map(on_source).collect();
-        if how == Transfer::Move {
+        if transfer == Transfer::Move {
             needs.extend(on_source(Verb::Remove));
             needs.extend(self.need_for_api_secret(source));
         }
@@ -59,11 +59,11 @@ impl State {
 
     fn require_transferable(
         &self,
-        how: Transfer,
+        transfer: Transfer,
         source: &Versioned,
         target: &SecretName,
     ) -> Result<(), Refusal> {
-        let is_move = how == Transfer::Move;
+        let is_move = transfer == Transfer::Move;
         let only_changes_case =
             is_move && source.name != *target && source.name.folded() == target.folded();
         if self.secrets().by_name(&target.folded()).is_some() && !only_changes_case {
@@ -88,9 +88,9 @@ impl State {
         let specs = self.services.iter().flat_map(|service| all_specs(service));
         let grants = specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == id);
         let copies = grants.count().saturating_add(1);
-        let longer = new.len().saturating_sub(old.len()).saturating_mul(copies);
-        let moved = if self.team_of(old) == self.team_of(new) { 0 } else { secret.memory_bytes() };
-        moved.saturating_add(u64::try_from(longer).unwrap_or(u64::MAX))
+        let name_bytes = new.len().saturating_sub(old.len()).saturating_mul(copies);
+        let moved_bytes = if self.team_of(old) == self.team_of(new) { 0 } else { secret.memory_bytes() };
+        moved_bytes.saturating_add(u64::try_from(name_bytes).unwrap_or(u64::MAX))
     }
 
     pub(in crate::state) fn rename_secret(

@@ -29,14 +29,14 @@ impl Rights {
         reference: &str,
         limit: usize,
     ) -> Result<Vec<ObjectId>, Refusal> {
-        let is_seen =
-            |one: &&DeletedSecret| self.may(Verb::See, Kind::Secret, one.secret.name.as_str());
+        let is_visible =
+            |deleted: &&DeletedSecret| self.may(Verb::See, Kind::Secret, deleted.secret.name.as_str());
         let by_id = ObjectId::parse(reference).ok().and_then(|id| state.trash.get(id));
-        if let Some(one) = by_id.filter(is_seen) {
-            return Ok(vec![one.secret.id]);
+        if let Some(deleted) = by_id.filter(is_visible) {
+            return Ok(vec![deleted.secret.id]);
         }
-        let named = state.trash.named(Folded::of(reference)).take_while(is_seen).take(limit);
-        let ids: Vec<_> = named.map(|one| one.secret.id).collect();
+        let matching = state.trash.named(Folded::of(reference)).take_while(is_visible).take(limit);
+        let ids: Vec<_> = matching.map(|deleted| deleted.secret.id).collect();
         if ids.is_empty() {
             let text =
                 format!("deleted secret {reference} not found; see: coffer secret ls --deleted");
@@ -59,12 +59,12 @@ impl Rights {
             Some(id) if state.trash.get(id).is_some() => None,
             _ => id.and_then(|id| state.secrets().get(id)).or_else(by_name),
         };
-        let live = live.filter(|one| self.may(Verb::See, Kind::Secret, one.name.as_str()));
+        let live = live.filter(|secret| self.may(Verb::See, Kind::Secret, secret.name.as_str()));
         if live.is_none() && self.find_deleted(state, reference, 1).is_err() {
             let text = format!("secret {reference} not found: --purge needs a name or a full ID");
             return Err(RefusalKind::NotFound.because(text).into());
         }
-        Ok(live.map(|one| one.id))
+        Ok(live.map(|secret| secret.id))
     }
 }
 
@@ -83,7 +83,7 @@ impl State {
     /// Returns every object of a class that has sealed values, including deleted secrets.
     pub fn with_deleted(&self, class: Class) -> impl Iterator<Item = &Versioned> {
         let deleted = self.trash.oldest_first().take_while(move |_| class.is_secret());
-        self.of_class(class).iter().map(AsRef::as_ref).chain(deleted.map(|one| &one.secret))
+        self.of_class(class).iter().map(AsRef::as_ref).chain(deleted.map(|deleted| &deleted.secret))
     }
 
     /// Returns the time at which a deleted secret expires under the current setting.
@@ -98,8 +98,8 @@ impl State {
     /// Returns the next batch of deleted secrets that have expired.
     pub fn expired_secrets(&self, now: Timestamp) -> Vec<ObjectId> {
         let now = self.trusted_time(now);
-        let expired = self.trash.oldest_first().take_while(|one| self.expiry_of(one) <= now);
-        expired.take(TRASH_BATCH_MAX).map(|one| one.secret.id).collect()
+        let expired = self.trash.oldest_first().take_while(|deleted| self.expiry_of(deleted) <= now);
+        expired.take(TRASH_BATCH_MAX).map(|deleted| deleted.secret.id).collect()
     }
 
     /// Selects the deleted secrets to purge so that a rejected write to `name` fits: the oldest of
@@ -112,15 +112,15 @@ impl State {
             CapacityError::Tasks { .. } | CapacityError::TaskShare { .. } => return Vec::new(),
         };
         let needed = used.saturating_sub(limit);
-        let wanted = needed.saturating_add((limit / 100).min(HEADROOM_BYTES_MAX));
+        let target = needed.saturating_add((limit / 100).min(HEADROOM_BYTES_MAX));
         let mut ids = Vec::new();
         let mut freed = 0_u64;
-        for one in self.deleted_of_team(name) {
-            let after = freed.saturating_add(one.secret.memory_bytes());
-            if freed >= needed && after > wanted {
+        for deleted in self.deleted_of_team(name) {
+            let after = freed.saturating_add(deleted.secret.memory_bytes());
+            if freed >= needed && after > target {
                 break;
             }
-            ids.push(one.secret.id);
+            ids.push(deleted.secret.id);
             freed = after;
         }
         if freed >= needed { ids } else { Vec::new() }
@@ -128,24 +128,24 @@ impl State {
 
     /// Returns the deleted secrets of the team that a name belongs to, oldest first.
     fn deleted_of_team(&self, name: &str) -> Box<dyn Iterator<Item = &DeletedSecret> + '_> {
-        let bindings = || self.policy.bindings().filter(|one| !one.names.is_all());
+        let bindings = || self.policy.bindings().filter(|binding| !binding.names.is_all());
         let Some(team) = self.team_of(name) else {
             return Box::new(self.trash.oldest_first().filter(is_outside(bindings())));
         };
         // A subtree without an admin can contain other teams.
         let is_delegated =
-            bindings().any(|one| one.allows(Verb::Write, Kind::Access, team.as_str()));
-        let nested = bindings().filter(|one| {
-            let is_narrower = one.names != *team && team.covers(one.names.as_str());
+            bindings().any(|binding| binding.allows(Verb::Write, Kind::Access, team.as_str()));
+        let nested = bindings().filter(|binding| {
+            let is_narrower = binding.names != *team && team.covers(binding.names.as_str());
             team.is_path()
                 && !is_delegated
                 && is_narrower
-                && one.role.has(Verb::Write, Kind::Config)
+                && binding.role.has(Verb::Write, Kind::Config)
         });
-        let mut all: Vec<_> =
+        let mut secrets: Vec<_> =
             self.trash.matching(team.clone(), None).filter(is_outside(nested)).collect();
-        all.sort_by_key(|one| one.index());
-        Box::new(all.into_iter())
+        secrets.sort_by_key(|deleted| deleted.index());
+        Box::new(secrets.into_iter())
     }
 
     pub(in crate::state) fn needs_of_trash(&self, change: &TrashChange) -> Vec<RequiredRight> {
@@ -156,11 +156,11 @@ impl State {
                 return vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)];
             }
         };
-        let need = |id: &ObjectId| {
+        let required_right = |id: &ObjectId| {
             let name = self.trash.get(*id)?.secret.name.shared();
             Some(RequiredRight { id: Some(*id), ..RequiredRight::new(verb, Kind::Secret, name) })
         };
-        change.ids.iter().filter_map(need).collect()
+        change.ids.iter().filter_map(required_right).collect()
     }
 
     /// Keeps a secret that is being removed. A running canary is aborted.
@@ -257,8 +257,8 @@ impl State {
 fn is_outside<'a>(bindings: impl Iterator<Item = &'a Binding>) -> impl Fn(&&DeletedSecret) -> bool {
     let teams = Names::widest(bindings.map(|binding| binding.names.clone())).into_iter();
     let teams: BTreeMap<_, _> = teams.map(|team| (Folded::of(team.prefix()), team)).collect();
-    move |one| {
-        let nearest = teams.range(..=one.secret.name.folded()).next_back();
-        nearest.is_none_or(|(_, team)| !team.covers(one.secret.name.as_str()))
+    move |deleted| {
+        let nearest = teams.range(..=deleted.secret.name.folded()).next_back();
+        nearest.is_none_or(|(_, team)| !team.covers(deleted.secret.name.as_str()))
     }
 }

@@ -11,13 +11,13 @@ use crate::time::Timestamp;
 impl State {
     /// Returns a service's stopping tasks. A removed service can only be referenced by its full ID.
     pub fn stopping_tasks(&self, reference: &str) -> Vec<&Task> {
-        let found = self.services.find(reference).ok().map(|service| service.id);
-        let is_meant = |task: &Task| match self.services.get(task.service.object()) {
-            Some(service) => Some(service.id) == found && task.desired > TaskState::Running,
+        let service_id = self.services.find(reference).ok().map(|service| service.id);
+        let is_match = |task: &Task| match self.services.get(task.service.object()) {
+            Some(service) => Some(service.id) == service_id && task.desired > TaskState::Running,
             None => task.service.as_str() == reference,
         };
         let tasks = self.tasks.iter().map(AsRef::as_ref);
-        tasks.filter(|task| !task.status.state.has_ended() && is_meant(task)).collect()
+        tasks.filter(|task| !task.status.state.has_ended() && is_match(task)).collect()
     }
 
     /// Returns the services with a task that has been stopping for a long time on a node that is

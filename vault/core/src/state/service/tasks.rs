@@ -41,8 +41,8 @@ impl Tasks {
     /// Returns the tasks in one slot of a service.
     pub fn of_slot(&self, service: ServiceId, slot: u64) -> impl Iterator<Item = &Arc<Task>> {
         let first = (service, slot, TaskId::from(ObjectId::LEAST));
-        let is_its = move |(of, at, _): &&(ServiceId, u64, TaskId)| (*of, *at) == (service, slot);
-        let ids = self.by_service.range(first..).take_while(is_its);
+        let is_in_slot = move |(task_service, task_slot, _): &&(ServiceId, u64, TaskId)| (*task_service, *task_slot) == (service, slot);
+        let ids = self.by_service.range(first..).take_while(is_in_slot);
         ids.filter_map(|(.., task)| self.all.get(task))
     }
 
@@ -91,7 +91,7 @@ impl Tasks {
         {
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
                 0 => self.held.remove(&key),
-                left => self.held.insert(key, left),
+                remaining => self.held.insert(key, remaining),
             };
         }
     }

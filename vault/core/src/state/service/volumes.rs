@@ -65,7 +65,7 @@ impl State {
     /// Returns the volumes whose containers and systemd units the node may restart now.
     pub fn restart_turns(&self, node: NodeId) -> Vec<String> {
         let uses = self.volume_report(node).into_iter().flat_map(|report| &report.volumes);
-        uses.filter(|one| one.restart == Restart::Granted).map(|one| one.volume.clone()).collect()
+        uses.filter(|usage| usage.restart == Restart::Granted).map(|usage| usage.volume.clone()).collect()
     }
 
     /// Returns the report as it would be stored, or `None` if it changes nothing.
@@ -74,25 +74,25 @@ impl State {
     /// reported before. Otherwise it could block other users' restarts and `destroy` commands.
     pub fn filter_volume_report(&self, node: NodeId, report: VolumeReport) -> Option<VolumeReport> {
         self.node(node)?;
-        let none = VolumeReport::default();
-        let before = self.volume_report(node).unwrap_or(&none);
+        let empty = VolumeReport::default();
+        let before = self.volume_report(node).unwrap_or(&empty);
         let tasks = || self.tasks.on_node(node);
         let mut volumes: BTreeSet<_> = tasks().map(|task| self.holder_name(task.service)).collect();
-        volumes.extend(before.volumes.iter().map(|one| one.volume.clone()));
+        volumes.extend(before.volumes.iter().map(|usage| usage.volume.clone()));
         let grants = tasks().filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
         let objects = grants.map(|grant| grant.object).chain(before.held().map(|held| held.object));
         let certificates = tasks().map(|task| task.service.object());
         let objects: BTreeSet<_> = objects.chain(certificates).collect();
         let mut report = report.bounded();
-        report.volumes.retain(|one| volumes.remove(&one.volume));
-        for one in &mut report.volumes {
-            for consumer in &mut one.consumers {
+        report.volumes.retain(|usage| volumes.remove(&usage.volume));
+        for usage in &mut report.volumes {
+            for consumer in &mut usage.consumers {
                 consumer.held.retain(|held| objects.contains(&held.object));
             }
-            match one.restart {
+            match usage.restart {
                 Restart::Idle | Restart::Failed(_) => {}
-                _ if self.may_restart(node, one) => one.restart = Restart::Granted,
-                Restart::Wanted | Restart::Granted => one.restart = Restart::Wanted,
+                _ if self.may_restart(node, usage) => usage.restart = Restart::Granted,
+                Restart::Wanted | Restart::Granted => usage.restart = Restart::Wanted,
             }
         }
         (report != *before).then_some(report)
@@ -112,25 +112,25 @@ impl State {
     /// Returns whether a node may now restart the containers and systemd units that use a volume.
     /// This requires that the node has the newest versions, that no other running node is
     /// restarting them, and that no restart with these versions has failed on another node.
-    fn may_restart(&self, node: NodeId, own: &VolumeUse) -> bool {
-        let blocks = |(other, theirs): (NodeId, &VolumeUse)| match theirs.restart {
+    fn may_restart(&self, node: NodeId, usage: &VolumeUse) -> bool {
+        let blocks = |(other, other_usage): (NodeId, &VolumeUse)| match other_usage.restart {
             Restart::Granted => other != node && self.is_ready(other),
-            Restart::Failed(_) => other != node && self.shows_newest(theirs),
+            Restart::Failed(_) => other != node && self.shows_newest(other_usage),
             Restart::Idle | Restart::Wanted => false,
         };
-        self.shows_newest(own) && !self.volume_uses(&own.volume).any(blocks)
+        self.shows_newest(usage) && !self.volume_uses(&usage.volume).any(blocks)
     }
 
     /// Returns whether a volume on a node contains only the versions that its service should have
     /// now.
-    pub(in crate::state) fn shows_newest(&self, one: &VolumeUse) -> bool {
-        let Some(service) = self.service_named(&one.volume) else { return false };
+    pub(in crate::state) fn shows_newest(&self, usage: &VolumeUse) -> bool {
+        let Some(service) = self.service_named(&usage.volume) else { return false };
         let is_expected = |held: &HeldVersion| {
             let object = self.any_value(held.object);
             object.is_some_and(|object| service.expects(object, held))
         };
         // Certificates are exempt, because each node may have its own.
-        one.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)
+        usage.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)
     }
 
     pub fn service_named(&self, name: &str) -> Option<&Service> {
@@ -158,20 +158,20 @@ impl State {
             return Ok(());
         }
         let volume = service.spec.name.to_string();
-        let first = |(node, one): (NodeId, &VolumeUse)| {
-            one.consumers.first().map(|first| (node, format!("{} {}", first.kind, first.name)))
+        let first_consumer = |(node, usage): (NodeId, &VolumeUse)| {
+            usage.consumers.first().map(|consumer| (node, format!("{} {}", consumer.kind, consumer.name)))
         };
-        if let Some((node, consumer)) = self.volume_uses(&volume).find_map(first) {
+        if let Some((node, consumer)) = self.volume_uses(&volume).find_map(first_consumer) {
             return Err(VolumeInUse::By {
                 volume: volume.clone(),
                 consumer,
                 node: self.node_name(node),
             });
         }
-        let blind = self.nodes_running(service).into_iter().find_map(|node| {
-            let reason = self.volume_report(node)?.blind_spot_for(|one| one.volume == volume)?;
+        let blind_spot = self.nodes_running(service).into_iter().find_map(|node| {
+            let reason = self.volume_report(node)?.blind_spot_for(|usage| usage.volume == volume)?;
             Some((self.node_name(node), reason.to_owned()))
         });
-        blind.map_or(Ok(()), |(node, reason)| Err(VolumeInUse::Unknown { volume, node, reason }))
+        blind_spot.map_or(Ok(()), |(node, reason)| Err(VolumeInUse::Unknown { volume, node, reason }))
     }
 }

@@ -56,7 +56,7 @@ fn binding(text: &str, until: Timestamp) -> Binding {
 
 /// Derives bytes for a digest or ID from a name, so that tests only need to deal in names.
 fn bytes_of<const N: usize>(name: &str) -> [u8; N] {
-    std::array::from_fn(|at| name.as_bytes().get(at).copied().unwrap_or(0))
+    std::array::from_fn(|i| name.as_bytes().get(i).copied().unwrap_or(0))
 }
 
 fn id_of(name: &str) -> ObjectId {
@@ -82,9 +82,9 @@ fn invite(name: &str, code: &str) -> Action {
 }
 
 fn log_in(session: &str, ssh_key: &str, code: Option<&str>) -> Action {
-    let by = Fingerprint(bytes_of(ssh_key));
+    let fingerprint = Fingerprint(bytes_of(ssh_key));
     let code = code.map(|code| CodeDigest(bytes_of(code)));
-    Action::Access(PolicyChange::Login { session: key_of(session), by, code })
+    Action::Access(PolicyChange::Login { session: key_of(session), by: fingerprint, code })
 }
 
 fn give(text: &str, until: Timestamp) -> Action {
@@ -111,7 +111,7 @@ fn secret(name: &str) -> Action {
 }
 
 fn reading(name: &str, secrets: &[&str]) -> ServiceSpec {
-    granting(name, secrets.iter().map(|one| grant(id_of(one), one, one)).collect())
+    granting(name, secrets.iter().map(|secret| grant(id_of(secret), secret, secret)).collect())
 }
 
 fn create(spec: ServiceSpec) -> Action {
@@ -220,7 +220,7 @@ fn each_role_allows_exactly_its_actions() {
     let read = |name| Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
     let scaled = ServiceSpec { replicas: 3, ..reading("shop-pay", &["bank-db"]) };
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    let by_driver = Action::Secret(SecretAction::Create(
+    let create_with_driver = Action::Secret(SecretAction::Create(
         Class::Secret,
         vec![NewObject { driver, ..new_secret(9, "shop-x") }],
     ));
@@ -250,7 +250,7 @@ fn each_role_allows_exactly_its_actions() {
         (update(with(scaled.clone(), |task| task.env = vec!["A=b".into()])), "boss"),
         (update(with(scaled, |task| task.forced = 1)), "lead dev ci ops boss"),
         (Action::Service(ServiceAction::Remove(id_of("shop-web").into())), "lead dev ci boss"),
-        (by_driver, "boss"),
+        (create_with_driver, "boss"),
         (drain, "ops boss"),
         (token(Role::Worker), "boss"),
         (token(Role::Manager), "boss"),
@@ -269,9 +269,9 @@ fn each_role_allows_exactly_its_actions() {
         (invite("eve", "code"), "boss"),
         (join("empty", "lead"), "boss"),
     ] {
-        let all = ["lead", "dev", "ci", "app", "ops", "audit", "boss", "stranger"];
+        let sessions = ["lead", "dev", "ci", "app", "ops", "audit", "boss", "stranger"];
         let passed =
-            all.into_iter().filter(|name| world.error_for(name, action.clone()).is_empty());
+            sessions.into_iter().filter(|name| world.error_for(name, action.clone()).is_empty());
         assert_eq!(passed.collect::<Vec<_>>().join(" "), allowed, "{action:?}");
     }
 }
@@ -279,13 +279,13 @@ fn each_role_allows_exactly_its_actions() {
 #[test]
 fn registry_credentials_and_plugin_labels_require_extra_rights() {
     let mut world = shop();
-    let pulling = |name| {
+    let registry_spec = |name| {
         with(reading("shop-x", &[name]), |task| {
             task.grants[0].purpose = crate::service::Purpose::Registry;
         })
     };
-    assert_eq!(world.error_for("ci", create(pulling("shop-db"))), "");
-    assert!(world.error_for("ci", create(pulling("bank-db"))).starts_with("ci may not use"));
+    assert_eq!(world.error_for("ci", create(registry_spec("shop-db"))), "");
+    assert!(world.error_for("ci", create(registry_spec("bank-db"))).starts_with("ci may not use"));
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
     world.root([Action::Secret(SecretAction::Create(
         Class::Secret,
@@ -311,9 +311,9 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
 fn rollback_requires_use_of_restored_grants() {
     let mut world = shop();
     world.root([update(reading("shop-pay", &[]))]);
-    let back = || Action::Service(ServiceAction::Rollback(id_of("shop-pay").into(), None));
-    assert!(world.error_for("dev", back()).starts_with("dev may not use secret/bank-db"));
-    assert_eq!(world.error_for("boss", back()), "");
+    let rollback = || Action::Service(ServiceAction::Rollback(id_of("shop-pay").into(), None));
+    assert!(world.error_for("dev", rollback()).starts_with("dev may not use secret/bank-db"));
+    assert_eq!(world.error_for("boss", rollback()), "");
 }
 
 #[test]
@@ -337,11 +337,11 @@ fn denial_names_missing_right_but_no_hidden_objects() {
     ] {
         assert_eq!(world.error_for(session, action), expected);
     }
-    let granting =
+    let grant_error =
         |name| world.error_for("dev", create(reading("shop-x", &[name]))).replace(name, "");
     assert_eq!(
-        granting("bank-db"),
-        granting("bank-none"),
+        grant_error("bank-db"),
+        grant_error("bank-none"),
         "hidden and missing objects must look the same"
     );
 }
@@ -350,11 +350,11 @@ fn denial_names_missing_right_but_no_hidden_objects() {
 fn grant_cannot_outlast_the_granters_own_rights() {
     let mut world = World::of(&["temp", "bob developer *", "eve"]);
     let hour = world.later(3_600);
-    let more = world.later(3_601);
+    let past_hour = world.later(3_601);
     world.root([give("temp admin *", hour), join("ops", "bob"), give("ops operator *", FOREVER)]);
     let resume = change("bob", |bob| bob.is_suspended = Some(false));
     for action in [
-        give("temp admin *", more),
+        give("temp admin *", past_hour),
         give("eve reader a", FOREVER),
         invite("bob", "code"),
         join("ops", "temp"),
@@ -398,7 +398,7 @@ fn nested_groups_and_joining_built_in_groups_are_rejected() {
     ] {
         let refused = world.apply(None, action.clone());
         assert!(
-            matches!(refused, Err(Refusal::Access(one)) if one.kind == RefusalKind::Invalid),
+            matches!(refused, Err(Refusal::Access(refusal)) if refusal.kind == RefusalKind::Invalid),
             "{action:?}"
         );
     }
@@ -406,11 +406,11 @@ fn nested_groups_and_joining_built_in_groups_are_rejected() {
 
 #[test]
 fn default_policy_binds_only_the_socket_group() {
-    let bound =
+    let bindings =
         |state: &State| state.policy().bindings().map(ToString::to_string).collect::<Vec<_>>();
     let socket = ["local:coffer developer *", "local:coffer operator *"];
     let mut world = World::of(&[]);
-    assert_eq!(bound(&world.state), socket);
+    assert_eq!(bindings(&world.state), socket);
     let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::CLUSTER });
     assert_eq!(world.apply(member(), token(Role::Worker)), Ok(()));
     assert!(matches!(world.apply(member(), token(Role::Manager)), Err(Refusal::RootOnly { .. })));
@@ -444,7 +444,7 @@ fn binding_limit_ignores_expired_bindings() {
         (0..crate::limits::SUBJECT_BINDINGS_MAX).map(|n| give(&format!("bob reader s{n}"), end)),
     );
     assert!(
-        matches!(world.apply(None, give("bob reader a", FOREVER)), Err(Refusal::Access(one)) if one.kind == RefusalKind::Full)
+        matches!(world.apply(None, give("bob reader a", FOREVER)), Err(Refusal::Access(refusal)) if refusal.kind == RefusalKind::Full)
     );
     world.now = end;
     world.root([give("bob reader a", FOREVER)]);
@@ -499,12 +499,12 @@ fn failing_task_cannot_regain_a_removed_secret() {
         let mut world = shop();
         let id = id_of("shop-pay");
         world.root([update(reading("shop-pay", after))]);
-        let turn = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
+        let transition = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
         world.root([Action::Service(ServiceAction::ChangeTasks(vec![
-            TaskChange::UpdateTransition(id.into(), world.state.index(), turn),
+            TaskChange::UpdateTransition(id.into(), world.state.index(), transition),
         ]))]);
         let grants = &world.state.services().get(id).unwrap().spec.task.grants;
-        assert_eq!(grants.first().map_or("", |one| one.name.as_str()), expected);
+        assert_eq!(grants.first().map_or("", |grant| grant.name.as_str()), expected);
     }
 }
 

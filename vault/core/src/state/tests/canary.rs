@@ -22,9 +22,9 @@ pub(super) fn trying() -> State {
     state
 }
 
-pub(super) fn report(state: &mut State, n: u8, how: TaskState, version: u32) {
+pub(super) fn report(state: &mut State, n: u8, task_state: TaskState, version: u32) {
     let status = TaskStatus {
-        state: how,
+        state: task_state,
         at: moment(101),
         error: String::new(),
         exit_code: None,
@@ -69,10 +69,10 @@ fn healthy_canary_rolls_out_to_all_tasks() {
         state.run(6, at(100, Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy))));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { .. })), "{refused:?}");
     let monitor = state.services().get(service(20).object()).unwrap().spec.update.monitor_ns;
-    let mut watched = CanaryTimers::default();
+    let mut timers = CanaryTimers::default();
     let start = moment(200);
     let end = start.plus(monitor);
-    let mut decide = |state: &State, now| decide(state, now, &mut watched);
+    let mut decide = |state: &State, now| decide(state, now, &mut timers);
     report(&mut state, 30, TaskState::Running, 2);
     assert_eq!(decide(&state, start), [], "one canary task does not have the version yet");
     report(&mut state, 32, TaskState::Running, 2);
@@ -99,8 +99,8 @@ fn failed_canary_rolls_back_and_keeps_held_version() {
     let secret = state.secrets().get(id(5)).unwrap();
     assert_eq!((secret.current(), secret.pending().unwrap().number, secret.canary), (1, 2, 0));
     let destroy = || {
-        let one = DestroyVersion { id: id(5), number: 2, is_forced: false };
-        at(110, Action::Secret(SecretAction::DestroyVersion(Class::Secret, one)))
+        let target = DestroyVersion { id: id(5), number: 2, is_forced: false };
+        at(110, Action::Secret(SecretAction::DestroyVersion(Class::Secret, target)))
     };
     let refused = state.run(21, destroy());
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionHeld { .. })), "{refused:?}");
@@ -127,8 +127,8 @@ fn a_rollback_during_a_canary_aborts_it() {
     assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![aborted]));
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(2)), (32, Some(2))]);
     assert_eq!(state.canary_outcome(id(5)).unwrap().result, CanaryResult::Aborted);
-    let late = Decision { class: Class::Secret, targets: vec![(id(5), 3)], failure: None };
-    state.run(20, at(130, Action::Secret(SecretAction::EndCanary(Box::new(late)))));
+    let late_decision = Decision { class: Class::Secret, targets: vec![(id(5), 3)], failure: None };
+    state.run(20, at(130, Action::Secret(SecretAction::EndCanary(Box::new(late_decision)))));
     assert_eq!(state.secrets().get(id(5)).unwrap().current(), 2, "a late verdict is ignored");
 }
 
@@ -147,8 +147,8 @@ fn a_rollback_after_a_failed_canary_is_refused() {
 fn a_second_rollback_does_not_roll_forward() {
     let mut state = with_tasks();
     state.run(5, at(90, rotate(vec![new_version(5, 2)])));
-    let back = RolledBack { id: id(5), from: 2, to: 1, was_canary: false };
-    assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![back]));
+    let rolled_back = RolledBack { id: id(5), from: 2, to: 1, was_canary: false };
+    assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![rolled_back]));
     let Outcome::Refused(refusal) = rollback(&mut state) else {
         panic!("unexpectedly rolled forward")
     };

@@ -80,8 +80,8 @@ impl Drill {
                 self.act(Action::Node(NodeAction::RetireOldKeys(id, KeyPin([n; 32]))));
             }
         }
-        let heard = self.state.nodes().map(|node| (node.id, NodeStatus::Ready)).collect();
-        self.act(Action::Node(NodeAction::Report(heard)));
+        let statuses = self.state.nodes().map(|node| (node.id, NodeStatus::Ready)).collect();
+        self.act(Action::Node(NodeAction::Report(statuses)));
         let Some(outlook) = self.state.root_outlook(Some(node_id(2)), 0) else { return };
         let step = match outlook.step {
             Next::Wait => return,
@@ -193,7 +193,7 @@ fn external_ca_works_with_or_without_local_root_key() {
     let cluster = Arc::clone(drill.state.cluster().unwrap());
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("outside", &None));
     assert!(
-        cluster.own().all(|(_, place, _)| place.kind != Kind::RootKey),
+        cluster.own().all(|(_, location, _)| location.kind != Kind::RootKey),
         "there is no root key to seal"
     );
     let refused = drill.act(sign_by(Vec::new()));

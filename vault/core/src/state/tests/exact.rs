@@ -41,8 +41,8 @@ fn secret_keeps_its_initial_labels_and_limit() {
     let mut state = cluster();
     let labels = Labels::parse([("env".to_owned(), "test".to_owned())].into()).unwrap();
     let limit = VersionLimit::parse(7).unwrap();
-    let made = NewObject { labels: labels.clone(), limit, ..new_secret(5, "a") };
-    state.run(2, at(20, Action::Secret(SecretAction::Create(Class::Secret, vec![made]))));
+    let secret = NewObject { labels: labels.clone(), limit, ..new_secret(5, "a") };
+    state.run(2, at(20, Action::Secret(SecretAction::Create(Class::Secret, vec![secret]))));
     let object = state.secrets().get(id(5)).unwrap();
     assert_eq!((&object.labels, object.limit), (&labels, limit));
 }
@@ -65,20 +65,20 @@ fn version_label_limit_is_exact() {
     let mut state = with_secret();
     // The first rotation adds `previous` next to `current`, and every rotation adds one custom
     // label.
-    let least = u32::try_from(VERSION_LABELS_MAX).unwrap();
+    let max_labels = u32::try_from(VERSION_LABELS_MAX).unwrap();
     let mut outcomes = Vec::new();
-    for count in 0..least {
+    for count in 0..max_labels {
         let number = state.secrets().get(id(5)).unwrap().next;
         let label = Some(VersionLabel::parse(&format!("l{count}")).unwrap());
         let version = NewVersion { label, ..new_version(5, number) };
         outcomes.push(state.run(10 + u64::from(count), at(30, rotate(vec![version]))));
     }
-    let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Rotated(_))).count();
-    assert_eq!(done, VERSION_LABELS_MAX - 2);
+    let rotations = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Rotated(_))).count();
+    assert_eq!(rotations, VERSION_LABELS_MAX - 2);
     assert_eq!(tags(&state, 5).len(), VERSION_LABELS_MAX);
     let object = state.secrets().get(id(5)).unwrap();
     let labels: Vec<_> = object.labels_of(object.current()).map(VersionLabel::as_str).collect();
-    assert_eq!(labels, ["current", &format!("l{}", done - 1)]);
+    assert_eq!(labels, ["current", &format!("l{}", rotations - 1)]);
 }
 
 #[test]
@@ -86,23 +86,23 @@ fn reseal_under_the_same_key_is_ignored() {
     let mut state = with_secret();
     let other = || Sealed { nonce: [7; 24], ..sealed() };
     let version = SealedAt::Version(Class::Secret, id(5), 1);
-    for what in [version, SealedAt::Root(coffer_pki::rotation::Generation(1))] {
+    for location in [version, SealedAt::Root(coffer_pki::rotation::Generation(1))] {
         state.run(
             9,
-            at(40, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: other() }]))),
+            at(40, Action::Keys(KeysAction::Reseal(vec![Resealed { what: location, sealed: other() }]))),
         );
     }
-    let kept = &state.secrets().get(id(5)).unwrap().versions[0].sealed;
-    assert_eq!(kept.nonce, [0; 24]);
+    let stored = &state.secrets().get(id(5)).unwrap().versions[0].sealed;
+    assert_eq!(stored.nonce, [0; 24]);
     assert_eq!(state.cluster().unwrap().sealed(Kind::RootKey).unwrap().nonce, [0; 24]);
 }
 
 #[test]
 fn task_creation_requires_new_id_valid_node_and_slot() {
     let mut state = with_task();
-    let stranger = NodeId::from_entropy(entropy(3));
-    let unfit = [create_task(2, 0, node()), create_task(3, 3, node()), create_task(4, 1, stranger)];
-    for change in unfit {
+    let unknown_node = NodeId::from_entropy(entropy(3));
+    let invalid = [create_task(2, 0, node()), create_task(3, 3, node()), create_task(4, 1, unknown_node)];
+    for change in invalid {
         state.run(4, at(40, Action::Service(ServiceAction::ChangeTasks(vec![change]))));
         assert_eq!((state.tasks().len(), state.workload_index()), (1, 3));
     }
@@ -114,8 +114,8 @@ fn task_creation_requires_new_id_valid_node_and_slot() {
     assert_eq!(state.tasks().get(task(1)).unwrap().slot, 1);
     assert_eq!((state.index(), state.workload_index()), (5, 3));
     assert!(!state.tasks().is_empty() && State::default().tasks().is_empty());
-    let on = |node| state.tasks().on_node(node).map(|task| task.id).collect::<Vec<_>>();
-    assert_eq!((on(node()), on(stranger)), (vec![task(1)], vec![]));
+    let tasks_on = |node| state.tasks().on_node(node).map(|task| task.id).collect::<Vec<_>>();
+    assert_eq!((tasks_on(node()), tasks_on(unknown_node)), (vec![task(1)], vec![]));
 }
 
 #[test]
@@ -188,10 +188,10 @@ fn placement_ignores_exited_tasks() {
             at(40, Action::Service(ServiceAction::ChangeTasks(vec![create_task(n, 2, idle)]))),
         );
         let failed = TaskState::Failed;
-        let at_once = Timestamp::from_nanos(50);
+        let failed_at = Timestamp::from_nanos(50);
         let status = TaskStatus {
             state: failed,
-            at: at_once,
+            at: failed_at,
             error: String::new(),
             exit_code: None,
             container: None,
@@ -201,25 +201,25 @@ fn placement_ignores_exited_tasks() {
     }
     let later = Timestamp::from_nanos(60_000_000_000);
     let plan = crate::schedule::plan(&state, later, &mut || task(9));
-    let made = plan.changes.iter().find_map(|change| match change {
+    let placement = plan.changes.iter().find_map(|change| match change {
         TaskChange::Create(NewTask { slot, node, .. }) => Some((*slot, *node)),
         _ => None,
     });
-    assert_eq!(made, Some((2, idle)));
+    assert_eq!(placement, Some((2, idle)));
 }
 
 /// Returns a state that contains every kind of record.
 fn with_all() -> State {
     let mut state = with_task();
-    let asked = |ns, action| Command { request: Some(RequestId([1; 16])), ..at(ns, action) };
-    state.run(4, asked(40, create_secret(5, "a")));
+    let with_request = |ns, action| Command { request: Some(RequestId([1; 16])), ..at(ns, action) };
+    state.run(4, with_request(40, create_secret(5, "a")));
     state.run(
         5,
         at(50, Action::Secret(SecretAction::Create(Class::Config, vec![new_secret(6, "a")]))),
     );
     let service = granting("two", vec![grant(id(5), "a", "a")]);
-    let two = ServiceId::from_entropy(entropy(8));
-    state.run(6, at(60, Action::Service(ServiceAction::Create(two, Box::new(service)))));
+    let service_id = ServiceId::from_entropy(entropy(8));
+    state.run(6, at(60, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let digest = Some(KeyDigest([7; 32]));
     let in_use = UseEpoch { epoch: Epoch(2), digest, fulfils: vec![] };
     state.run(7, at(70, Action::Keys(KeysAction::UseEpoch(in_use))));
@@ -241,25 +241,25 @@ fn with_all() -> State {
 #[test]
 fn restored_state_equals_the_original() {
     let mut state = with_all();
-    let mut parts = StateBuilder::default();
-    parts.clock(state.index(), state.clock(), state.epoch());
-    parts.catalog_index(state.catalog_index());
-    parts.epochs(state.wanted_epoch(), state.oldest_epoch());
-    parts.pending_actions(state.key_in_use().1, state.pending_actions());
-    *parts.policy() = state.policy().clone();
-    state.removed_nodes().for_each(|(id, expiry_secs)| parts.removed_node(id, expiry_secs));
-    state.tokens().iter().for_each(|token| parts.token(Token::clone(token)));
-    state.issued().revoked().for_each(|(serial, one)| parts.revoked(serial.to_vec(), one));
-    parts.cluster(Cluster::clone(state.cluster().unwrap()));
-    state.nodes().for_each(|node| parts.node(Node::clone(node)));
-    state.issued().kept().for_each(|record| parts.issued(record.as_ref().clone()));
+    let mut builder = StateBuilder::default();
+    builder.clock(state.index(), state.clock(), state.epoch());
+    builder.catalog_index(state.catalog_index());
+    builder.epochs(state.wanted_epoch(), state.oldest_epoch());
+    builder.pending_actions(state.key_in_use().1, state.pending_actions());
+    *builder.policy() = state.policy().clone();
+    state.removed_nodes().for_each(|(id, expiry_secs)| builder.removed_node(id, expiry_secs));
+    state.tokens().iter().for_each(|token| builder.token(Token::clone(token)));
+    state.issued().revoked().for_each(|(serial, revoked)| builder.revoked(serial.to_vec(), revoked));
+    builder.cluster(Cluster::clone(state.cluster().unwrap()));
+    state.nodes().for_each(|node| builder.node(Node::clone(node)));
+    state.issued().kept().for_each(|record| builder.issued(record.as_ref().clone()));
     for class in [Class::Secret, Class::Config] {
-        state.of_class(class).iter().for_each(|one| parts.versioned(class, one.as_ref().clone()));
+        state.of_class(class).iter().for_each(|object| builder.versioned(class, object.as_ref().clone()));
     }
-    state.services().iter().for_each(|service| parts.service(Service::clone(service)));
-    state.tasks().iter().for_each(|task| parts.task(Task::clone(task)));
-    state.requests().iter().for_each(|(id, outcome)| parts.request(id, outcome.clone()));
-    let restored = parts.finish();
+    state.services().iter().for_each(|service| builder.service(Service::clone(service)));
+    state.tasks().iter().for_each(|task| builder.task(Task::clone(task)));
+    state.requests().iter().for_each(|(id, outcome)| builder.request(id, outcome.clone()));
+    let restored = builder.finish();
     // The only difference: the change indexes advance so that watchers examine the restored state.
     assert_eq!((restored.workload_index(), restored.delivery_index()), (7, 7));
     state.workload_index = 7;
@@ -275,16 +275,16 @@ fn duplicate_id_is_rejected() {
     let mut state = with_task();
     state.run(4, at(40, create_secret(5, "a")));
     state.run(5, at(50, rotate(vec![new_version(5, 2)])));
-    let taken = || Outcome::Refused(Refusal::OutOfSequence);
-    assert_eq!(state.run(6, at(60, create_secret(5, "b"))), taken());
-    let twice = vec![new_secret(7, "c"), new_secret(7, "d")];
+    let rejection = || Outcome::Refused(Refusal::OutOfSequence);
+    assert_eq!(state.run(6, at(60, create_secret(5, "b"))), rejection());
+    let duplicates = vec![new_secret(7, "c"), new_secret(7, "d")];
     assert_eq!(
-        state.run(7, at(70, Action::Secret(SecretAction::Create(Class::Secret, twice)))),
-        taken()
+        state.run(7, at(70, Action::Secret(SecretAction::Create(Class::Secret, duplicates)))),
+        rejection()
     );
     let web = ServiceId::from_entropy(entropy(9));
     let other = Action::Service(ServiceAction::Create(web, Box::new(spec("other"))));
-    assert_eq!(state.run(8, at(80, other)), taken());
+    assert_eq!(state.run(8, at(80, other)), rejection());
     assert_eq!((state.secrets().len(), numbers(&state, 5)), (1, vec![1, 2]));
     assert!(!state.secrets().is_empty() && state.configs().is_empty());
     assert_eq!(state.services().get(web.object()).unwrap().spec.name.as_str(), "web");
@@ -305,14 +305,14 @@ fn competing_leaders_fill_a_slot_only_once() {
         at(32, Action::Service(ServiceAction::ChangeTasks(vec![create_task(3, 2, node())]))),
     );
     assert!(state.tasks().get(task(3)).is_some(), "the other slot is empty");
-    let ended = TaskStatus {
+    let status = TaskStatus {
         state: TaskState::Failed,
         at: Timestamp::default(),
         error: String::new(),
         exit_code: Some(1),
         container: None,
     };
-    let report = TaskReport { task: task(1), status: ended, held: None, seen: 0 };
+    let report = TaskReport { task: task(1), status, held: None, seen: 0 };
     state.run(6, at(33, Action::Service(ServiceAction::ReportTasks(node(), vec![report]))));
     state.run(
         7,
@@ -327,15 +327,15 @@ fn backup_steps_emit_events_and_wake_watchers() {
     let schedule =
         Schedule { every_secs: 600, keep: 1, recipients: vec![], dir: "/backups".into() };
     let mut state = cluster();
-    let asked = |ns: u64| PendingBackup { node: node(), at: Timestamp::from_nanos(10 + ns) };
+    let pending = |ns: u64| PendingBackup { node: node(), at: Timestamp::from_nanos(10 + ns) };
     for (index, step, event) in [
         (2, BackupChange::Request(node()), None),
         (3, BackupChange::Set(Some(schedule)), Some("default")),
         (4, BackupChange::Request(node()), None),
-        (5, BackupChange::Report(asked(9), Ok((1, 1))), None),
-        (6, BackupChange::Report(asked(4), Ok((1, 1))), Some("backup made")),
+        (5, BackupChange::Report(pending(9), Ok((1, 1))), None),
+        (6, BackupChange::Report(pending(4), Ok((1, 1))), Some("backup made")),
         (7, BackupChange::Request(node()), None),
-        (8, BackupChange::Report(asked(7), Err("no room".into())), Some("backup failed")),
+        (8, BackupChange::Report(pending(7), Err("no room".into())), Some("backup failed")),
     ] {
         let applied =
             state.apply(index, at(10 + index, Action::Cluster(ClusterAction::Backup(step))));

@@ -42,12 +42,12 @@ fn with_expiry(expiry: ExpiryChange) -> State {
 
 /// Returns every expiry time in the index.
 fn indexed(state: &State) -> Vec<Timestamp> {
-    state.expiry_troubles(day(9_999)).expired.iter().map(|one| one.expires_at).collect()
+    state.expiry_troubles(day(9_999)).expired.iter().map(|secret| secret.expires_at).collect()
 }
 
 #[test]
 fn warning_starts_ahead_of_the_earlier_deadline() {
-    for (change, warns, expires) in [
+    for (change, warning_day, expiry_day) in [
         (dated(200), 186, 200),
         (aged(90), 176, 190),
         (aged(8), 106, 108),
@@ -56,9 +56,9 @@ fn warning_starts_ahead_of_the_earlier_deadline() {
         (ExpiryChange { warn_secs: Some(60 * DAY_SECS), ..dated(200) }, 140, 200),
     ] {
         let state = with_expiry(change);
-        let counts = [warns - 1, warns, expires - 1, expires].map(|today| {
-            let troubles = state.expiry_troubles(day(today));
-            (troubles.expiring.len(), troubles.expired.len())
+        let counts = [warning_day - 1, warning_day, expiry_day - 1, expiry_day].map(|today| {
+            let problems = state.expiry_troubles(day(today));
+            (problems.expiring.len(), problems.expired.len())
         });
         assert_eq!(counts, [(0, 0), (1, 0), (1, 0), (0, 1)], "{change}");
     }
@@ -138,9 +138,9 @@ fn warning_names_the_ten_closest_secrets() {
     for n in 20..32 {
         run(&mut state, 1, create(n, dated(n.into())));
     }
-    let all = warnings(&Facts { expiry: state.expiry_troubles(day(99)), ..Facts::default() });
+    let warnings = warnings(&Facts { expiry: state.expiry_troubles(day(99)), ..Facts::default() });
     let start = "these secrets have expired: s31 on 1970-02-01, ";
-    let text = &all.iter().find(|one| one.text.starts_with(start)).unwrap().text;
+    let text = &warnings.iter().find(|warning| warning.text.starts_with(start)).unwrap().text;
     assert!(text.ends_with("s22 on 1970-01-23 and 2 more"), "{text}");
     assert_eq!(&*state.expiry_troubles(day(19)).expiring[0].name, "s20");
 }

@@ -62,7 +62,7 @@ pub(super) fn with_tasks() -> State {
 fn holders(state: &State) -> Vec<(u32, String, u64)> {
     let holders = state.holders(id(5));
     let mut holders: Vec<_> =
-        holders.map(|one| (one.version, state.holder_name(one.service), one.tasks)).collect();
+        holders.map(|holder| (holder.version, state.holder_name(holder.service), holder.tasks)).collect();
     holders.sort();
     holders
 }
@@ -79,11 +79,11 @@ fn task_holds_assigned_version_until_its_node_reports() {
     assert_eq!(holders(&state), [held_by(1, "api", 1), held_by(1, "web", 2)]);
     state.run(6, at(30, report(30, TaskState::Running, Some(vec![held(5, 2)]))));
     state.run(7, at(30, report(32, TaskState::Running, None)));
-    let now = [held_by(1, "api", 1), held_by(1, "web", 1), held_by(2, "web", 1)];
-    assert_eq!(holders(&state), now, "a report without held versions leaves them unchanged");
-    let seen = state.workload_index();
+    let expected = [held_by(1, "api", 1), held_by(1, "web", 1), held_by(2, "web", 1)];
+    assert_eq!(holders(&state), expected, "a report without held versions leaves them unchanged");
+    let before = state.workload_index();
     state.run(8, at(30, report(32, TaskState::Running, Some(vec![held(5, 2)]))));
-    assert_eq!(state.workload_index(), seen, "the scheduler is not woken");
+    assert_eq!(state.workload_index(), before, "the scheduler is not woken");
     state.run(9, at(30, report(32, TaskState::Assigned, Some(vec![held(5, 1)]))));
     assert_eq!(
         holders(&state)[1..],
@@ -113,14 +113,14 @@ fn destroying_a_held_version_requires_force() {
         let name = SecretName::parse("a").unwrap();
         Outcome::Refused(Refusal::VersionHeld { kind, name, number: 1, holders, others: 0 })
     };
-    let all = held_by(vec![holder("api", 1), holder("web", 2)]);
-    assert_eq!(state.run(6, at(30, destroy(1))), all);
+    let held_by_both = held_by(vec![holder("api", 1), holder("web", 2)]);
+    assert_eq!(state.run(6, at(30, destroy(1))), held_by_both);
     state.run(7, at(30, Action::Service(ServiceAction::Remove(service(21)))));
     let nameless = held_by(vec![holder(&service(21).to_string(), 1), holder("web", 2)]);
     assert_eq!(state.run(8, at(30, destroy(1))), nameless, "its task still runs");
     let mut forced = state.clone();
-    let one = DestroyVersion { id: id(5), number: 1, is_forced: true };
-    let force = Action::Secret(SecretAction::DestroyVersion(Class::Secret, one));
+    let target = DestroyVersion { id: id(5), number: 1, is_forced: true };
+    let force = Action::Secret(SecretAction::DestroyVersion(Class::Secret, target));
     assert_eq!(forced.run(9, at(30, force)), Outcome::Done);
     assert_eq!(numbers(&forced, 5), [2]);
     for n in [30, 31, 32] {
@@ -142,9 +142,9 @@ fn orphaned_task_holds_nothing() {
 #[test]
 fn current_version_cannot_be_destroyed_even_by_force() {
     let mut state = with_tasks();
-    let one = DestroyVersion { id: id(5), number: 1, is_forced: true };
+    let target = DestroyVersion { id: id(5), number: 1, is_forced: true };
     let refused =
-        state.run(5, at(30, Action::Secret(SecretAction::DestroyVersion(Class::Secret, one))));
+        state.run(5, at(30, Action::Secret(SecretAction::DestroyVersion(Class::Secret, target))));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { .. })), "{refused:?}");
 }
 
@@ -186,8 +186,8 @@ fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
         container: None,
     };
     let other = TaskReport { task: task(31), status, held: Some(vec![]), seen: 9 };
-    let stranger = NodeId::from_entropy(entropy(77));
-    state.run(7, at(30, Action::Service(ServiceAction::ReportTasks(stranger, vec![other]))));
+    let other_node = NodeId::from_entropy(entropy(77));
+    state.run(7, at(30, Action::Service(ServiceAction::ReportTasks(other_node, vec![other]))));
     assert_eq!(state.tasks().get(task(31)).unwrap().held, [held(5, 1)]);
 }
 
@@ -196,18 +196,18 @@ fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
 fn report_that_changes_nothing_is_filtered_out() {
     let mut state = with_tasks();
     state.run(5, at(30, report(30, TaskState::Running, Some(vec![held(5, 1)]))));
-    let news = |state: &State, seen, task_state, held| {
+    let filter_report = |state: &State, seen, task_state, held| {
         let Action::Service(ServiceAction::ReportTasks(_, mut reports)) =
             report_at(seen, 30, task_state, held)
         else {
             unreachable!()
         };
-        let own = state.tasks().get(task(30)).unwrap();
-        state.filter_report(own, reports.remove(0)).map(|report| report.held)
+        let stored_task = state.tasks().get(task(30)).unwrap();
+        state.filter_report(stored_task, reports.remove(0)).map(|report| report.held)
     };
     let granted = held(5, 1);
     let foreign = held(6, 1);
-    for (seen, task_state, says, expected) in [
+    for (seen, task_state, reported, expected) in [
         (0, TaskState::Running, None, None),
         (0, TaskState::Running, Some(vec![granted]), None),
         (u64::MAX, TaskState::Running, Some(vec![granted]), None),
@@ -217,26 +217,26 @@ fn report_that_changes_nothing_is_filtered_out() {
         (0, TaskState::Running, Some(vec![held(5, 2), foreign]), Some(Some(vec![held(5, 2)]))),
         (0, TaskState::Shutdown, None, Some(None)),
     ] {
-        let found = news(&state, seen, task_state, says.clone());
-        assert_eq!(found, expected, "{seen} {task_state:?} {says:?}");
+        let actual = filter_report(&state, seen, task_state, reported.clone());
+        assert_eq!(actual, expected, "{seen} {task_state:?} {reported:?}");
     }
     let mut on_engine = state.clone();
     let node = Node::clone(state.node(node()).unwrap());
     on_engine.nodes.insert(Node { engine: Some(Engine::default()), ..node });
-    let says = Some(vec![held(5, 2)]);
+    let reported = Some(vec![held(5, 2)]);
     assert_eq!(
-        news(&on_engine, 0, TaskState::Running, says),
+        filter_report(&on_engine, 0, TaskState::Running, reported),
         None,
         "held versions reported by an engine are ignored"
     );
     state.run(6, at(30, rotate(vec![new_version(5, 2)])));
-    let is_told = |state: &State| news(state, 6, TaskState::Running, Some(vec![granted])).is_some();
-    assert!(is_told(&state), "the node has seen the change but still holds the old version");
+    let is_forwarded = |state: &State| filter_report(state, 6, TaskState::Running, Some(vec![granted])).is_some();
+    assert!(is_forwarded(&state), "the node has seen the change but still holds the old version");
     state.run(7, at(30, report_at(6, 30, TaskState::Running, Some(vec![granted]))));
-    assert!(!is_told(&state));
+    assert!(!is_forwarded(&state));
     state.run(8, at(30, Action::Service(ServiceAction::Remove(service(20)))));
     assert_eq!(
-        news(&state, 9, TaskState::Running, Some(vec![held(5, 9)])),
+        filter_report(&state, 9, TaskState::Running, Some(vec![held(5, 9)])),
         None,
         "the service was removed"
     );
@@ -320,13 +320,13 @@ fn pruning_a_version_drops_its_label_history() {
     for number in [2, 3] {
         state.run(number.into(), at(30, rotate(vec![new_version(5, number)])));
     }
-    let left = |state: &State| {
+    let moved_versions = |state: &State| {
         let moves = state.secrets().get(id(5)).unwrap().versions.moves().clone();
-        moves.iter().map(|one| one.number).collect::<Vec<_>>()
+        moves.iter().map(|label_move| label_move.number).collect::<Vec<_>>()
     };
-    assert_eq!(left(&state), [1, 2, 1, 1], "current twice, then previous and standby");
+    assert_eq!(moved_versions(&state), [1, 2, 1, 1], "current twice, then previous and standby");
     assert_eq!(state.run(4, at(30, destroy(1))), Outcome::Done);
-    assert_eq!(left(&state), [2]);
+    assert_eq!(moved_versions(&state), [2]);
 }
 
 #[test]
@@ -335,8 +335,8 @@ fn versions_kept_for_an_unresponsive_node_are_capped() {
     for number in 2..=150 {
         state.run(u64::from(number) + 4, at(30, rotate(vec![new_version(5, number)])));
     }
-    let kept = numbers(&state, 5);
-    assert_eq!((kept.len(), kept[0], kept[1]), (100, 1, 52), "the reported version is kept");
+    let remaining = numbers(&state, 5);
+    assert_eq!((remaining.len(), remaining[0], remaining[1]), (100, 1, 52), "the reported version is kept");
 }
 
 #[test]
@@ -345,8 +345,8 @@ fn only_labels_that_tasks_follow_protect_a_version() {
     let blue = VersionLabel::parse("blue").unwrap();
     let label = |number| NewVersion { label: Some(blue.clone()), ..new_version(5, number) };
     state.run(3, at(30, rotate(vec![label(2)])));
-    let by = |version| Grant { version, ..grant(id(5), "a", "x") };
-    let grants = [(20, by(VersionRef::Label(blue.clone()))), (21, by(VersionRef::Number(1)))];
+    let grant_of = |version| Grant { version, ..grant(id(5), "a", "x") };
+    let grants = [(20, grant_of(VersionRef::Label(blue.clone()))), (21, grant_of(VersionRef::Number(1)))];
     for (n, grant) in grants {
         let name = ["blue", "pinned"][usize::from(n - 20)];
         let spec = granting(name, vec![grant]);

@@ -21,7 +21,7 @@ pub(super) fn node_id(n: u8) -> NodeId {
 }
 
 pub(super) fn node(n: u8, role: Role) -> Node {
-    let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else { unreachable!() };
     Node {
         id: node_id(n),
         hostname: format!("host-{n}"),
@@ -29,7 +29,7 @@ pub(super) fn node(n: u8, role: Role) -> Node {
         status: NodeStatus::Unknown,
         raft_id: None,
         pins: vec![KeyPin([n; 32])],
-        ..first.node
+        ..create_args.node
     }
 }
 
@@ -73,8 +73,8 @@ pub(super) fn managers(count: u8) -> State {
     for n in 3..count + 2 {
         state.run(u64::from(n), at(20, admit(n, Role::Manager)));
     }
-    let heard = (2..count + 2).map(|n| (node_id(n), NodeStatus::Ready)).collect();
-    state.run(50, at(21, Action::Node(NodeAction::Report(heard))));
+    let statuses = (2..count + 2).map(|n| (node_id(n), NodeStatus::Ready)).collect();
+    state.run(50, at(21, Action::Node(NodeAction::Report(statuses))));
     state
 }
 
@@ -92,15 +92,15 @@ fn only_managers_get_a_raft_id_from_log_index() {
 fn a_node_is_admitted_once() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Manager)));
-    let again = state.run(8, at(20, admit(3, Role::Manager)));
+    let repeated = state.run(8, at(20, admit(3, Role::Manager)));
     assert_eq!(
-        again,
+        repeated,
         Outcome::Created(vec![node_id(3).object()]),
         "the same key identifies the same node"
     );
     let other = Node { pins: vec![KeyPin([9; 32])], ..node(3, Role::Manager) };
-    let taken = state.run(9, at(20, Action::Node(NodeAction::Admit(Box::new(other)))));
-    assert!(matches!(taken, Outcome::Refused(Refusal::NameTaken { .. })), "{taken:?}");
+    let conflict = state.run(9, at(20, Action::Node(NodeAction::Admit(Box::new(other)))));
+    assert!(matches!(conflict, Outcome::Refused(Refusal::NameTaken { .. })), "{conflict:?}");
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(7));
 }
 
@@ -127,9 +127,9 @@ fn manager_is_listed_to_workers_only_once_admitted() {
 fn last_manager_cannot_be_demoted() {
     let demote = |n| at(30, Action::Node(NodeAction::Update(change(n, Role::Worker))));
     assert_eq!(cluster().run(60, demote(2)), Outcome::Refused(Refusal::LastManager));
-    let mut two = managers(2);
-    assert_eq!(two.run(60, demote(3)), Outcome::Done);
-    assert_eq!(two.run(61, demote(2)), Outcome::Refused(Refusal::LastManager));
+    let mut two_managers = managers(2);
+    assert_eq!(two_managers.run(60, demote(3)), Outcome::Done);
+    assert_eq!(two_managers.run(61, demote(2)), Outcome::Refused(Refusal::LastManager));
 }
 
 #[test]
@@ -190,8 +190,8 @@ fn removal_requires_demotion_and_force_for_ready_nodes() {
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsNotDown { id: node_id(3) }));
     assert_eq!(state.run(63, at(33, remove(true))), Outcome::Done);
     assert!(state.node(node_id(3)).is_none() && state.was_removed(node_id(3)));
-    let again = state.run(64, at(34, admit(3, Role::Worker)));
-    assert!(matches!(again, Outcome::Refused(_)), "a removed node cannot rejoin with the same ID");
+    let rejoin = state.run(64, at(34, admit(3, Role::Worker)));
+    assert!(matches!(rejoin, Outcome::Refused(_)), "a removed node cannot rejoin with the same ID");
 }
 
 #[test]
@@ -217,26 +217,26 @@ fn removed_nodes_are_pruned_after_their_certificates_expire() {
 #[test]
 fn pruning_many_removed_nodes_is_fast() {
     let removed = 20_000_u32;
-    let mut parts = StateBuilder::default();
-    parts.cluster(Cluster::clone(cluster().cluster().unwrap()));
+    let mut builder = StateBuilder::default();
+    builder.cluster(Cluster::clone(cluster().cluster().unwrap()));
     for n in 0..removed {
-        parts.removed_node(numbered(n), 2_000_000_000);
+        builder.removed_node(numbered(n), 2_000_000_000);
     }
-    let mut state = parts.finish();
+    let mut state = builder.finish();
     let secs = |secs: u64| secs * 1_000_000_000;
     let end = 2_000_000_000 + REMOVED_KEPT_SECS;
     let mut remove_one = |index, n, now| {
         state.run_until(secs(now));
         state.run(index, at(secs(now), admit(n, Role::Worker)));
         let start = Instant::now();
-        let done =
+        let outcome =
             state.run(index + 1, at(secs(now), Action::Node(NodeAction::Remove(node_id(n), true))));
-        assert_eq!(done, Outcome::Done);
+        assert_eq!(outcome, Outcome::Done);
         assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
         state.removed_nodes().count()
     };
-    let known = usize::try_from(removed).unwrap();
-    assert_eq!(remove_one(10, 3, end - 1), known + 1);
+    let initial_count = usize::try_from(removed).unwrap();
+    assert_eq!(remove_one(10, 3, end - 1), initial_count + 1);
     assert_eq!(remove_one(20, 4, end), 1, "only the node that was just removed remains");
 }
 
@@ -248,21 +248,21 @@ fn numbered(n: u32) -> NodeId {
 
 /// Returns a cluster of `count` workers that have never connected.
 fn crowded(count: usize) -> State {
-    let mut parts = StateBuilder::default();
-    parts.cluster(Cluster::clone(cluster().cluster().unwrap()));
+    let mut builder = StateBuilder::default();
+    builder.cluster(Cluster::clone(cluster().cluster().unwrap()));
     for n in 1..=u32::try_from(count).unwrap() {
-        parts.node(Node { id: numbered(n), pins: Vec::new(), ..node(3, Role::Worker) });
+        builder.node(Node { id: numbered(n), pins: Vec::new(), ..node(3, Role::Worker) });
     }
-    parts.finish()
+    builder.finish()
 }
 
 #[test]
 fn workers_cannot_use_slots_reserved_for_managers() {
-    let open = NODES_MAX - NODES_FOR_MANAGERS;
+    let worker_max = NODES_MAX - NODES_FOR_MANAGERS;
     for (count, worker, manager) in [
-        (open - 1, Ok(()), Ok(())),
-        (open, Err(Refusal::TooManyNodes { max: open }), Ok(())),
-        (NODES_MAX - 1, Err(Refusal::TooManyNodes { max: open }), Ok(())),
+        (worker_max - 1, Ok(()), Ok(())),
+        (worker_max, Err(Refusal::TooManyNodes { max: worker_max }), Ok(())),
+        (NODES_MAX - 1, Err(Refusal::TooManyNodes { max: worker_max }), Ok(())),
     ] {
         let state = crowded(count);
         assert_eq!(state.check_node_limit(Role::Worker), worker, "{count}");
@@ -292,23 +292,23 @@ fn node_is_found_by_id_hostname_or_unique_prefix() {
 fn manager_description_is_recorded() {
     let mut state = managers(3);
     let machine = Machine { runs_images: true, ..Machine::default() };
-    let place = ManagerDescription {
+    let description = ManagerDescription {
         addr: "192.0.2.9:1".into(),
         hostname: "new".into(),
         engine_version: "9".into(),
         level: Level(2),
         machine: None,
     };
-    assert!(!place.is_recorded_in(state.node(node_id(3)).unwrap()));
-    state.run(60, at(30, Action::Node(NodeAction::DescribeManager(node_id(3), place.clone()))));
+    assert!(!description.is_recorded_in(state.node(node_id(3)).unwrap()));
+    state.run(60, at(30, Action::Node(NodeAction::DescribeManager(node_id(3), description.clone()))));
     let node = state.node(node_id(3)).unwrap();
-    assert!(place.is_recorded_in(node));
+    assert!(description.is_recorded_in(node));
     for other in [
-        ManagerDescription { addr: "192.0.2.9:2".into(), ..place.clone() },
-        ManagerDescription { hostname: "old".into(), ..place.clone() },
-        ManagerDescription { engine_version: "8".into(), ..place.clone() },
-        ManagerDescription { level: Level(1), ..place.clone() },
-        ManagerDescription { machine: Some(machine.clone()), ..place.clone() },
+        ManagerDescription { addr: "192.0.2.9:2".into(), ..description.clone() },
+        ManagerDescription { hostname: "old".into(), ..description.clone() },
+        ManagerDescription { engine_version: "8".into(), ..description.clone() },
+        ManagerDescription { level: Level(1), ..description.clone() },
+        ManagerDescription { machine: Some(machine.clone()), ..description.clone() },
     ] {
         assert!(!other.is_recorded_in(node), "{other:?}");
     }
@@ -316,19 +316,19 @@ fn manager_description_is_recorded() {
     assert_eq!((node.engine_version.as_str(), node.level), ("9", Level(2)));
     // Automatic updates must not conflict with an operator's update.
     let index = node.meta.version_index;
-    let place = ManagerDescription { machine: Some(machine), ..place };
-    state.run(61, at(31, Action::Node(NodeAction::DescribeManager(node_id(3), place.clone()))));
+    let description = ManagerDescription { machine: Some(machine), ..description };
+    state.run(61, at(31, Action::Node(NodeAction::DescribeManager(node_id(3), description.clone()))));
     let node = state.node(node_id(3)).unwrap();
-    assert!(place.is_recorded_in(node) && node.machine.runs_images);
+    assert!(description.is_recorded_in(node) && node.machine.runs_images);
     assert_eq!(node.meta.version_index, index);
 }
 
 #[test]
 fn status_report_does_not_make_an_update_stale() {
     let mut state = managers(3);
-    let seen = state.node(node_id(3)).unwrap().meta.version_index;
+    let version_index = state.node(node_id(3)).unwrap().meta.version_index;
     state.run(60, at(30, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)]))));
-    let update = NodeUpdate { expected: Some(seen), ..change(3, Role::Manager) };
+    let update = NodeUpdate { expected: Some(version_index), ..change(3, Role::Manager) };
     assert_eq!(
         state.run(61, at(31, Action::Node(NodeAction::Update(update.clone())))),
         Outcome::Done
@@ -345,9 +345,9 @@ fn token_sealed_under_an_old_key_is_rejected() {
         state.run(6, at(21, Action::Cluster(ClusterAction::RotateToken(Role::Worker, sealed()))));
     assert_eq!(refused, Outcome::Refused(Refusal::OldKey));
     let newer = Sealed { epoch: Epoch(2), ..sealed() };
-    let done = state
+    let outcome = state
         .run(7, at(22, Action::Cluster(ClusterAction::RotateToken(Role::Worker, newer.clone()))));
-    assert_eq!(done, Outcome::Done);
+    assert_eq!(outcome, Outcome::Done);
     let cluster = state.cluster().unwrap();
     assert_eq!((&cluster.worker_token, cluster.meta.version_index), (&newer, 7));
 }
@@ -364,9 +364,9 @@ fn key_rotations_never_overlap_and_drop_unused_epochs() {
     assert_eq!(state.wanted_epoch(), Epoch(2), "one at a time");
     state.run(9, at(23, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(1), "the tokens are still under the old key");
-    let reseal = |what| Resealed { what, sealed: Sealed { epoch: Epoch(2), ..sealed() } };
-    let all = own_values(&state).into_iter().map(reseal).collect();
-    state.run(10, at(24, Action::Keys(KeysAction::Reseal(all))));
+    let reseal = |location| Resealed { what: location, sealed: Sealed { epoch: Epoch(2), ..sealed() } };
+    let resealed = own_values(&state).into_iter().map(reseal).collect();
+    state.run(10, at(24, Action::Keys(KeysAction::Reseal(resealed))));
     state.run(11, at(25, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(2));
 }
@@ -389,16 +389,16 @@ fn force_new_cluster_demotes_and_fences_other_managers() {
 fn single_node_restore_marks_other_nodes_as_removed() {
     let before = managers(3);
     let index = before.index();
-    let alone = before.alone(Node { raft_id: Some(99), ..node(9, Role::Manager) });
-    assert_eq!(alone.nodes().map(|node| node.id).collect::<Vec<_>>(), [node_id(9)]);
-    assert_eq!(alone.node(node_id(9)).unwrap().raft_id, Some(99));
-    assert_eq!(alone.node(node_id(9)).unwrap().meta.version_index, index);
+    let restored = before.alone(Node { raft_id: Some(99), ..node(9, Role::Manager) });
+    assert_eq!(restored.nodes().map(|node| node.id).collect::<Vec<_>>(), [node_id(9)]);
+    assert_eq!(restored.node(node_id(9)).unwrap().raft_id, Some(99));
+    assert_eq!(restored.node(node_id(9)).unwrap().meta.version_index, index);
     for n in 2..5 {
-        assert!(alone.was_removed(node_id(n)), "node {n}");
+        assert!(restored.was_removed(node_id(n)), "node {n}");
     }
-    assert!(!alone.was_removed(node_id(9)));
-    assert!(alone.tasks().is_empty());
-    assert_eq!((alone.workload_index(), alone.delivery_index()), (index, index));
+    assert!(!restored.was_removed(node_id(9)));
+    assert!(restored.tasks().is_empty());
+    assert_eq!((restored.workload_index(), restored.delivery_index()), (index, index));
 }
 
 fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
@@ -418,13 +418,13 @@ fn demotion_schedules_rotations_that_stay_pending_until_done() {
     assert_eq!(state.pending_actions(), PendingActions::default());
     demote(&mut state, 60, node_id(3));
     let root = PendingActions { root_rotation: Some(1), ..PendingActions::default() };
-    let both = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
-    assert_eq!(state.pending_actions(), both);
+    let all_pending = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
+    assert_eq!(state.pending_actions(), all_pending);
     // Neither of these clears a pending action: the former manager can decrypt the new token, and
     // the key rotation started before that manager left.
     state.run(61, at(31, Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed()))));
     state.run(62, at(32, use_epoch(2, &[])));
-    assert_eq!((state.pending_actions(), state.epoch()), (both, Epoch(2)));
+    assert_eq!((state.pending_actions(), state.epoch()), (all_pending, Epoch(2)));
     let refused = state.run(63, at(33, admit(9, Role::Manager)));
     assert_eq!(
         refused,
@@ -517,19 +517,19 @@ fn worker_description_marks_it_ready_and_is_idempotent() {
     let mut state = managers(2);
     state.run(60, at(22, admit(5, Role::Worker)));
     let machine = Machine { os: "linux".into(), ..Machine::default() };
-    let said = |version: &str| {
+    let describe = |version: &str| {
         let hostname = "worker".into();
         let engine_version = version.into();
-        let said = WorkerDescription {
+        let description = WorkerDescription {
             hostname,
             engine_version,
             level: Level(2),
             machine: machine.clone(),
         };
-        Action::Node(NodeAction::Describe(node_id(5), Box::new(said)))
+        Action::Node(NodeAction::Describe(node_id(5), Box::new(description)))
     };
     let index = state.node(node_id(5)).unwrap().meta.version_index;
-    assert_eq!(state.apply(61, at(23, said("1"))).events.len(), 1);
+    assert_eq!(state.apply(61, at(23, describe("1"))).events.len(), 1);
     let node = state.node(node_id(5)).unwrap();
     assert_eq!((node.hostname.as_str(), node.status), ("worker", NodeStatus::Ready));
     assert_eq!((&node.machine, node.level), (&machine, Level(2)));
@@ -537,16 +537,16 @@ fn worker_description_marks_it_ready_and_is_idempotent() {
         node.meta.version_index, index,
         "connecting must not make an operator's update stale"
     );
-    assert_eq!(state.apply(62, at(24, said("1"))).events, []);
-    assert_eq!(state.apply(63, at(24, said("2"))).events.len(), 1);
+    assert_eq!(state.apply(62, at(24, describe("1"))).events, []);
+    assert_eq!(state.apply(63, at(24, describe("2"))).events.len(), 1);
     // Managers describe themselves with a different action.
-    let said = WorkerDescription {
+    let description = WorkerDescription {
         hostname: "x".into(),
         engine_version: "x".into(),
         level: Level(1),
         machine,
     };
-    state.run(64, at(25, Action::Node(NodeAction::Describe(node_id(3), Box::new(said)))));
+    state.run(64, at(25, Action::Node(NodeAction::Describe(node_id(3), Box::new(description)))));
     assert_eq!(state.node(node_id(3)).unwrap().hostname, "host-3");
     assert_eq!(
         state.run(

@@ -43,20 +43,20 @@ fn reenrollment_token_restores_a_workers_identity() {
     let labels = Labels::parse([("rack".to_owned(), "b".to_owned())].into()).unwrap();
     let update = NodeUpdate { role: None, labels: Some(labels.clone()), ..change(3, Role::Worker) };
     state.run(9, at(22, Action::Node(NodeAction::Update(update))));
-    let again = || {
+    let rejoin = || {
         let new = Node { pins: vec![KeyPin([99; 32])], token, ..node(8, Role::Worker) };
         Action::Node(NodeAction::Admit(Box::new(new)))
     };
     for index in [10, 11] {
-        let joined = state.run(index, at(23, again()));
+        let joined = state.run(index, at(23, rejoin()));
         assert_eq!(
             joined,
             Outcome::Created(vec![node_id(3).object()]),
             "a retry returns the same node"
         );
     }
-    let back = state.node(node_id(3)).unwrap();
-    assert_eq!((&back.labels, back.pins.as_slice()), (&labels, &[KeyPin([99; 32])][..]));
+    let stored = state.node(node_id(3)).unwrap();
+    assert_eq!((&stored.labels, stored.pins.as_slice()), (&labels, &[KeyPin([99; 32])][..]));
     assert!(state.node(node_id(8)).is_none() && state.nodes().count() == 2);
     let other = Node { pins: vec![KeyPin([98; 32])], token, ..node(8, Role::Worker) };
     let used_up = state.run(12, at(24, Action::Node(NodeAction::Admit(Box::new(other)))));
@@ -65,7 +65,7 @@ fn reenrollment_token_restores_a_workers_identity() {
     let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::Node(NodeAction::Update(change(3, Role::Manager)))));
-    let refused = state.run(10, at(23, again()));
+    let refused = state.run(10, at(23, rejoin()));
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsManager { id: node_id(3) }));
 }
 
@@ -74,7 +74,7 @@ fn reenrollment_records_the_workers_new_credentials() {
     let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Ready)]))));
-    let brought = Node {
+    let returning = Node {
         level: Level(2),
         pins: vec![KeyPin([99; 32])],
         certificate: "new".into(),
@@ -84,13 +84,13 @@ fn reenrollment_records_the_workers_new_credentials() {
         trust: NodeTrust { asked_secs: Some(7), ..NodeTrust::default() },
         ..node(8, Role::Worker)
     };
-    state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(brought.clone())))));
-    let back = Node::clone(state.node(node_id(3)).unwrap());
+    state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(returning.clone())))));
+    let stored = Node::clone(state.node(node_id(3)).unwrap());
     let id = node_id(3);
-    let meta = back.meta;
+    let meta = stored.meta;
     let hostname = "host-3".to_owned();
     let confirmed = Some(crate::node::ConfirmedAttributes::default());
-    assert_eq!(back, Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..brought });
+    assert_eq!(stored, Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..returning });
 }
 
 const DAY: u64 = 86_400;
@@ -113,8 +113,8 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
 
 #[test]
 fn downtime_past_certificate_expiry_is_detected_once() {
-    let woke = |state: &State| state.cluster().unwrap().roots.resumed_at_secs;
-    let woken = 400 * DAY;
+    let resumed_at = |state: &State| state.cluster().unwrap().roots.resumed_at_secs;
+    let resume_secs = 400 * DAY;
     let mut state = with_worker(90 * DAY);
     let second = Node { certificate_expiry_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
@@ -122,12 +122,12 @@ fn downtime_past_certificate_expiry_is_detected_once() {
         state.run(index, Command { at, era: 0, ..super::at(0, action) })
     };
     run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
-    assert_eq!(woke(&state), 0, "an expired worker does not imply cluster downtime");
+    assert_eq!(resumed_at(&state), 0, "an expired worker does not imply cluster downtime");
     run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
-    assert_eq!(woke(&state), woken);
+    assert_eq!(resumed_at(&state), resume_secs);
     // Later renewals must not be mistaken for a second cluster outage.
     run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
-    assert_eq!(woke(&state), woken);
+    assert_eq!(resumed_at(&state), resume_secs);
     // An operator re-enrolled this manager, which shows that the other managers were running all
     // along.
     let mut state = with_worker(90 * DAY);
@@ -135,5 +135,5 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
     state.run(8, at(21, Action::Node(NodeAction::Reenroll(node_id(4), 401 * DAY))));
     state.run(9, Command { at: late(400), era: 0, ..at(0, renew(4, 40, Role::Manager)) });
-    assert_eq!(woke(&state), 0);
+    assert_eq!(resumed_at(&state), 0);
 }

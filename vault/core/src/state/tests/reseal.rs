@@ -7,15 +7,15 @@ use super::*;
 fn values_are_never_resealed_under_an_older_key() {
     let mut state = with_secret();
     assert_eq!(state.sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
-    let under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
-    let reseal = |what, epoch| {
-        Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: under(epoch) }]))
+    let sealed_under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
+    let reseal = |location, epoch| {
+        Action::Keys(KeysAction::Reseal(vec![Resealed { what: location, sealed: sealed_under(epoch) }]))
     };
     let version = SealedAt::Version(Class::Secret, id(5), 1);
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     state.run(3, at(30, reseal(version, 2)));
-    for what in own_values(&state) {
-        state.run(4, at(30, reseal(what, 2)));
+    for location in own_values(&state) {
+        state.run(4, at(30, reseal(location, 2)));
     }
     assert_eq!(state.sealed_before(Epoch(2)), 0);
     state.run(5, at(30, reseal(version, 1)));
@@ -27,11 +27,11 @@ fn values_are_never_resealed_under_an_older_key() {
 fn reseal_under_an_unused_key_is_ignored() {
     let mut state = with_secret();
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(5).into()))));
-    let what = SealedAt::Version(Class::Secret, id(5), 1);
+    let location = SealedAt::Version(Class::Secret, id(5), 1);
     // Two former leaders generated these keys, but neither key was ever activated.
     for epoch in [3, 7] {
         let sealed = Sealed { epoch: Epoch(epoch), ..sealed() };
-        state.run(4, at(30, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed }]))));
+        state.run(4, at(30, Action::Keys(KeysAction::Reseal(vec![Resealed { what: location, sealed }]))));
         assert_eq!(state.secrets().get(id(5)).unwrap().versions[0].sealed.epoch, Epoch(1));
     }
 }
@@ -43,11 +43,11 @@ fn new_values_under_an_old_key_are_rejected() {
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     let request = Some(RequestId([4; 16]));
     let send = |action| Command { request, ..at(30, action) };
-    let late = state.run(4, send(create_secret(6, "b")));
-    assert_eq!(late, Outcome::Refused(Refusal::OldKey));
-    assert_eq!(state.run(5, at(30, rotate(vec![new_version(5, 2)]))), late);
+    let refused = state.run(4, send(create_secret(6, "b")));
+    assert_eq!(refused, Outcome::Refused(Refusal::OldKey));
+    assert_eq!(state.run(5, at(30, rotate(vec![new_version(5, 2)]))), refused);
     let sealed = Sealed { epoch: Epoch(2), ..sealed() };
-    let again = NewObject { sealed, ..new_secret(6, "b") };
-    let made = state.run(6, send(Action::Secret(SecretAction::Create(Class::Secret, vec![again]))));
-    assert_eq!(made, Outcome::Created(vec![id(6)]), "the same request succeeds once resealed");
+    let resealed = NewObject { sealed, ..new_secret(6, "b") };
+    let outcome = state.run(6, send(Action::Secret(SecretAction::Create(Class::Secret, vec![resealed]))));
+    assert_eq!(outcome, Outcome::Created(vec![id(6)]), "the same request succeeds once resealed");
 }

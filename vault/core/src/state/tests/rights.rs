@@ -60,12 +60,12 @@ fn root_only_cases() -> Vec<(Action, bool)> {
         }))
     };
     let labels = Labels::parse([("rack".to_owned(), "b".to_owned())].into()).unwrap();
-    let labelled = NodeUpdate { role: None, labels: Some(labels), ..change(4, Role::Worker) };
+    let labeled = NodeUpdate { role: None, labels: Some(labels), ..change(4, Role::Worker) };
     vec![
         (Action::Node(NodeAction::Update(change(4, Role::Manager))), true),
         (Action::Node(NodeAction::Update(change(3, Role::Worker))), true),
         (Action::Node(NodeAction::Update(change(4, Role::Worker))), false),
-        (Action::Node(NodeAction::Update(labelled)), false),
+        (Action::Node(NodeAction::Update(labeled)), false),
         (Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed())), true),
         (Action::Cluster(ClusterAction::RotateToken(Role::Worker, sealed())), false),
         (token(Role::Manager), true),
@@ -121,13 +121,13 @@ fn is_for_root(outcome: &Outcome) -> bool {
 #[test]
 fn root_only_actions_are_denied_to_operators_on_apply() {
     let state = with_services(managers(2));
-    for (action, is_roots) in root_only_cases() {
-        for (caller, expected) in [(Caller::Operator, is_roots), (Caller::Root, false)] {
+    for (action, is_root_only) in root_only_cases() {
+        for (caller, expected) in [(Caller::Operator, is_root_only), (Caller::Root, false)] {
             let outcome = state.clone().run(70, by(caller, action.clone()));
             assert_eq!(is_for_root(&outcome), expected, "{caller:?}: {action:?}: {outcome:?}");
         }
-        let own = state.clone().run(70, at(30, action.clone()));
-        assert!(!is_for_root(&own), "the cluster itself: {action:?}");
+        let outcome = state.clone().run(70, at(30, action.clone()));
+        assert!(!is_for_root(&outcome), "the cluster itself: {action:?}");
         let unknown = Command { actor: Some(Actor::CLUSTER), ..at(30, action.clone()) };
         let unknown = state.clone().run(70, unknown);
         let is_refused =
@@ -138,19 +138,19 @@ fn root_only_actions_are_denied_to_operators_on_apply() {
 
 #[test]
 fn rootless_owner_is_root_only_in_rootless_clusters() {
-    let place_as = |state: &mut State, index, n, is_rootless| {
-        let place = place(state, is_rootless);
-        state.run(index, at(30, Action::Node(NodeAction::DescribeManager(node_id(n), place))));
+    let describe_as = |state: &mut State, index, n, is_rootless| {
+        let description = place(state, is_rootless);
+        state.run(index, at(30, Action::Node(NodeAction::DescribeManager(node_id(n), description))));
     };
     let mut state = managers(2);
     let is_root = |state: &State| state.is_root(Some(Caller::Owner));
     assert!(is_root(&state), "no manager has reported how it runs");
-    place_as(&mut state, 60, 2, true);
+    describe_as(&mut state, 60, 2, true);
     assert!(is_root(&state));
-    place_as(&mut state, 61, 3, false);
+    describe_as(&mut state, 61, 3, false);
     assert!(!is_root(&state), "the other manager runs as root");
     assert!(is_for_root(&state.run(62, by(Caller::Owner, token(Role::Manager)))));
-    place_as(&mut state, 63, 3, true);
+    describe_as(&mut state, 63, 3, true);
     assert!(is_root(&state));
     assert!(!state.is_root(None) && !state.is_root(Some(Caller::Manager)));
 }
@@ -160,8 +160,8 @@ fn described(hostname: &str, zone: Option<&str>) -> Action {
     let machine = Machine { labels: Labels::parse(labels).unwrap(), ..Machine::default() };
     let hostname = hostname.to_owned();
     let engine_version = "1".to_owned();
-    let said = WorkerDescription { hostname, engine_version, level: Level::FIRST, machine };
-    Action::Node(NodeAction::Describe(node_id(4), Box::new(said)))
+    let description = WorkerDescription { hostname, engine_version, level: Level::FIRST, machine };
+    Action::Node(NodeAction::Describe(node_id(4), Box::new(description)))
 }
 
 /// Returns whether worker 4's hostname, its `zone` label, and the node as a whole are confirmed.
@@ -177,19 +177,19 @@ fn worker_hostname_stays_confirmed_only_while_unchanged() {
     assert_eq!(confirmed(&state), [false; 3], "the node has not described itself");
     state.run(61, at(31, described("db-1", None)));
     assert_eq!(confirmed(&state), [false; 3], "the name is only self-reported");
-    let seen = state.node(node_id(4)).unwrap().reported();
+    let reported = state.node(node_id(4)).unwrap().reported();
     // The node renames itself while the operator is reviewing it.
     state.run(62, at(32, described("db-2", None)));
-    state.run(63, by(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), seen))));
+    state.run(63, by(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), reported))));
     assert_eq!(confirmed(&state), [false, true, false], "nobody confirmed db-2");
-    for (index, said, expected) in [
+    for (index, action, expected) in [
         (64, described("db-1", None), [true; 3]),
         (65, described("db-1", Some("a")), [true, false, false]),
         (66, described("db-2", None), [false, true, false]),
         (67, described("db-1", None), [true; 3]),
     ] {
-        state.run(index, at(33, said.clone()));
-        assert_eq!(confirmed(&state), expected, "{said:?}");
+        state.run(index, at(33, action.clone()));
+        assert_eq!(confirmed(&state), expected, "{action:?}");
     }
     state.run(68, at(34, described("db-3", None)));
     assert_eq!(confirmed(&state), [false, true, false]);
@@ -203,14 +203,14 @@ fn former_manager_is_trusted_while_its_description_is_unchanged() {
     state.run(60, at(30, admit(4, Role::Worker)));
     state.run(61, at(31, described("db-1", Some("a"))));
     state.nodes.insert(Node { confirmed: None, ..Node::clone(state.node(node_id(4)).unwrap()) });
-    for (index, said, expected) in [
+    for (index, action, expected) in [
         (63, described("db-1", Some("a")), [true; 3]),
         (64, described("db-9", Some("a")), [false, true, false]),
         (65, described("db-1", Some("a")), [true; 3]),
         (66, described("db-1", Some("b")), [true, false, false]),
     ] {
-        state.run(index, at(33, said.clone()));
-        assert_eq!(confirmed(&state), expected, "{said:?}");
+        state.run(index, at(33, action.clone()));
+        assert_eq!(confirmed(&state), expected, "{action:?}");
     }
 }
 
@@ -220,18 +220,18 @@ fn ambiguous_node_reference_lists_both_matches() {
     let first = node_id(2);
     let second = node_id(3);
     state.run(60, at(30, admit(4, Role::Worker)));
-    let start = first.as_str().split_at(9).0.to_owned();
-    for (hostname, reference, fits) in [
+    let id_prefix = first.as_str().split_at(9).0.to_owned();
+    for (hostname, reference, expected) in [
         // The hostname is a prefix of another node's ID.
-        (start.as_str(), start.as_str(), vec![first, node_id(4)]),
+        (id_prefix.as_str(), id_prefix.as_str(), vec![first, node_id(4)]),
         // The hostname equals another node's.
         ("host-3", "host-3", vec![second, node_id(4)]),
         ("host-4", "host-4", vec![node_id(4)]),
         (first.as_str(), first.as_str(), vec![first]),
     ] {
         state.run(61, at(31, described(hostname, None)));
-        let found = state.find_node(reference).map(|node| vec![node.id]);
-        let found = found.unwrap_or_else(|refusal| {
+        let matches = state.find_node(reference).map(|node| vec![node.id]);
+        let matches = matches.unwrap_or_else(|refusal| {
             let Refusal::AmbiguousNode { nodes, .. } = refusal else { panic!("{refusal}") };
             nodes
                 .iter()
@@ -242,6 +242,6 @@ fn ambiguous_node_reference_lists_both_matches() {
             ids.sort();
             ids
         };
-        assert_eq!(sorted(found), sorted(fits), "{reference}");
+        assert_eq!(sorted(matches), sorted(expected), "{reference}");
     }
 }

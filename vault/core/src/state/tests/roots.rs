@@ -134,26 +134,26 @@ fn nodes_are_asked_to_acknowledge_until_they_do() {
     assert_eq!(instructions(&rotating(Phase::Prepared), 3), quiet("pem"));
     let mut state = rotating(Phase::Trusting);
     let ack = |rotation, turn| Ack { rotation, turn };
-    let asked = TrustInstructions { ack: Some(ack(1, 1)), ..quiet("pemnew") };
+    let ack_request = TrustInstructions { ack: Some(ack(1, 1)), ..quiet("pemnew") };
     assert_eq!(
         (instructions(&state, 3), state.trust_update_for(node_id(9))),
-        (asked.clone(), None)
+        (ack_request.clone(), None)
     );
-    for wrong in [ack(1, 2), ack(2, 1)] {
-        let said = take(&mut state, 62, RotationStep::Acknowledge(node_id(3), wrong));
+    for wrong_ack in [ack(1, 2), ack(2, 1)] {
+        let outcome = take(&mut state, 62, RotationStep::Acknowledge(node_id(3), wrong_ack));
         assert_eq!(
-            (said, instructions(&state, 3)),
-            (refused(RootRefusal::OutOfStep), asked.clone())
+            (outcome, instructions(&state, 3)),
+            (refused(RootRefusal::OutOfStep), ack_request.clone())
         );
     }
     take(&mut state, 63, RotationStep::Acknowledge(node_id(3), ack(1, 1)));
-    assert_eq!((instructions(&state, 3), instructions(&state, 2)), (quiet("pemnew"), asked));
+    assert_eq!((instructions(&state, 3), instructions(&state, 2)), (quiet("pemnew"), ack_request));
     take(&mut state, 64, RotationStep::Enter(1, Phase::Reissuing));
     take(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
     assert_eq!(instructions(&state, 3).ack, Some(ack(1, 2)));
-    for said in [ack(1, 2), ack(1, 1)] {
+    for reported in [ack(1, 2), ack(1, 1)] {
         assert_eq!(
-            take(&mut state, 66, RotationStep::Acknowledge(node_id(3), said)),
+            take(&mut state, 66, RotationStep::Acknowledge(node_id(3), reported)),
             Outcome::Done
         );
         assert_eq!(
@@ -195,8 +195,8 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
 #[test]
 fn leader_renews_last_and_unresponsive_nodes_are_skipped() {
     let mut state = rotating(Phase::Reissuing);
-    let heard = |n, status| Action::Node(NodeAction::Report(vec![(node_id(n), status)]));
-    state.run(62, at(62, heard(5, NodeStatus::Ready)));
+    let report = |n, status| Action::Node(NodeAction::Report(vec![(node_id(n), status)]));
+    state.run(62, at(62, report(5, NodeStatus::Ready)));
     let next = |state: &State, leader: Option<u8>, secs| {
         let outlook = state.root_outlook(leader.map(node_id), secs).unwrap();
         (outlook.step, outlook.stale)
@@ -206,7 +206,7 @@ fn leader_renews_last_and_unresponsive_nodes_are_skipped() {
     assert_eq!(next(&state, Some(3), 100), (renew(&[2, 5]), vec![]));
     assert_eq!(next(&state, None, 100), (renew(&[2, 3, 5]), vec![]));
     for n in [2, 5] {
-        state.run(100, at(100 * 1_000_000_000, heard(n, NodeStatus::Down)));
+        state.run(100, at(100 * 1_000_000_000, report(n, NodeStatus::Down)));
     }
     assert_eq!(
         next(&state, None, 130),
@@ -239,8 +239,8 @@ fn aborted_or_compromised_root_is_denied_permanently() {
     let (old, old_pin) = root(1);
     let (new, new_pin) = root(2);
     let enter = RotationStep::Enter;
-    let through = [enter(1, Trusting), enter(1, Reissuing), enter(1, Retiring)];
-    let ended = [&through[..], &[finish(1, Retiring)]].concat();
+    let phases = [enter(1, Trusting), enter(1, Reissuing), enter(1, Retiring)];
+    let completed = [&phases[..], &[finish(1, Retiring)]].concat();
     let signing = [enter(1, Trusting), enter(1, Reissuing), RotationStep::Abort(1)];
     let reversed =
         [&signing[..], &[enter(2, Retiring), RotationStep::Finish(2, Retiring, None)]].concat();
@@ -250,15 +250,15 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         (RotationMode::Careful, vec![RotationStep::Abort(1)], OLD, 1, vec![new_pin]),
         (RotationMode::Careful, trusted.to_vec(), OLD, 2, vec![new_pin]),
         (RotationMode::Careful, reversed, OLD, 2, vec![new_pin]),
-        (RotationMode::Careful, ended.clone(), NEW, 1, vec![]),
-        (RotationMode::Compromised, ended, NEW, 1, vec![old_pin]),
+        (RotationMode::Careful, completed.clone(), NEW, 1, vec![]),
+        (RotationMode::Compromised, completed, NEW, 1, vec![old_pin]),
     ] {
-        let Action::Cluster(ClusterAction::Create(mut first)) = create_cluster() else {
+        let Action::Cluster(ClusterAction::Create(mut create_args)) = create_cluster() else {
             unreachable!()
         };
-        first.cluster.root_certificate.clone_from(&old);
+        create_args.cluster.root_certificate.clone_from(&old);
         let mut state = State::default();
-        state.run(1, at(10, Action::Cluster(ClusterAction::Create(first))));
+        state.run(1, at(10, Action::Cluster(ClusterAction::Create(create_args))));
         let certificate = new.clone();
         let link = String::new();
         let first = Begin { mode, certificate, link, ..begin(1, 2) };

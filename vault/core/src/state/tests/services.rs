@@ -116,15 +116,15 @@ fn stopping_task_or_removed_grant_gets_no_updates() {
             assert_eq!(versions(&state), (vec![expected], 5), "{follow:?} {is_running}");
             // A running task keeps its version, and one that has not started gets the version it
             // was created with.
-            let kept = (vec![None], 5);
-            let begun = (vec![Some(1).filter(|_| !is_running)], 5);
+            let when_stopping = (vec![None], 5);
+            let without_grant = (vec![Some(1).filter(|_| !is_running)], 5);
             let mut stopped = state.clone();
             let stop = TaskChange::Desire(task, TaskState::Shutdown);
             stopped.run(6, at(40, Action::Service(ServiceAction::ChangeTasks(vec![stop]))));
-            assert_eq!(versions(&stopped), kept, "it is being stopped");
+            assert_eq!(versions(&stopped), when_stopping, "it is being stopped");
             let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
             state.run(6, at(40, update(None, bare)));
-            assert_eq!(versions(&state), begun, "the grant was removed from the service");
+            assert_eq!(versions(&state), without_grant, "the grant was removed from the service");
         }
     }
 }
@@ -136,21 +136,21 @@ fn node_is_sent_only_its_own_tasks_and_values() {
     let other = NodeId::from_entropy(entropy(9));
     let node = state.tasks().get(task).unwrap().node;
     assert_eq!(state.assignments(other), BTreeMap::new());
-    let sent = state.assignments(node);
-    let needed = ValueKey { class: Class::Secret, object: id(5), version: 1, field: None };
-    assert_eq!(assignment::values(&sent), BTreeSet::from([needed]));
+    let before = state.assignments(node);
+    let expected = ValueKey { class: Class::Secret, object: id(5), version: 1, field: None };
+    assert_eq!(assignment::values(&before), BTreeSet::from([expected]));
     state.run(4, at(40, running(task)));
-    let now = state.assignments(node);
+    let after = state.assignments(node);
     assert!(
-        now != sent && now[&task].is_unchanged_from(&sent[&task]),
+        after != before && after[&task].is_unchanged_from(&before[&task]),
         "only the node's own report changed"
     );
     let status = TaskStatus { state: TaskState::Complete, ..TaskStatus::clone(&ran(&state, task)) };
-    let ended = TaskReport { task, status, held: None, seen: 0 };
-    state.run(5, at(40, Action::Service(ServiceAction::ReportTasks(node, vec![ended]))));
-    let ended = &state.assignments(node)[&task];
-    assert_eq!((&ended.spec, ended.values().count()), (&None, 0), "an exited task needs no values");
-    assert!(!ended.is_unchanged_from(&sent[&task]));
+    let report = TaskReport { task, status, held: None, seen: 0 };
+    state.run(5, at(40, Action::Service(ServiceAction::ReportTasks(node, vec![report]))));
+    let assignment = &state.assignments(node)[&task];
+    assert_eq!((&assignment.spec, assignment.values().count()), (&None, 0), "an exited task needs no values");
+    assert!(!assignment.is_unchanged_from(&before[&task]));
 }
 
 fn ran(state: &State, task: TaskId) -> TaskStatus {
@@ -173,12 +173,12 @@ fn update_that_predates_automatic_rollback_is_rejected() {
     let mut state = with_service(Follow::default());
     let broken = with(service(&state).spec.clone(), |task| task.command = vec!["false".into()]);
     state.run(5, at(40, update(None, broken.clone())));
-    let back = TaskChange::UpdateTransition(
+    let rollback = TaskChange::UpdateTransition(
         service_id(),
         5,
         UpdateTransition::RollBack(TaskId::from_entropy(entropy(30))),
     );
-    state.run(6, at(50, Action::Service(ServiceAction::ChangeTasks(vec![back]))));
+    state.run(6, at(50, Action::Service(ServiceAction::ChangeTasks(vec![rollback]))));
     assert_eq!(service(&state).spec.task.command, ["true"]);
     assert_eq!(service(&state).previous, None, "an automatic rollback happens only once");
     let stale = state.run(7, at(60, update(Some(5), broken.clone())));
@@ -196,8 +196,8 @@ fn pinned_service_keeps_the_version_it_was_granted() {
     let spec = service(&state).spec.clone();
     state.run(6, at(40, update(None, ServiceSpec { replicas: 2, ..spec.clone() })));
     assert_eq!(pinned(&state), VersionRef::Number(1), "an unrelated update keeps the pin");
-    let again = with(spec, |task| task.grants = vec![grant(id(5), "a", "x")]);
-    state.run(7, at(40, update(None, again)));
+    let regranted = with(spec, |task| task.grants = vec![grant(id(5), "a", "x")]);
+    state.run(7, at(40, update(None, regranted)));
     assert_eq!(pinned(&state), VersionRef::Number(2));
 }
 
@@ -227,8 +227,8 @@ fn old_specs_are_kept_for_running_tasks_and_rollback() {
         (8, first, &[7]),
     ] {
         assert_eq!(state.run(index, at(40, update(None, spec))), Outcome::Done);
-        let former: Vec<_> = service(&state).former.keys().copied().collect();
-        assert_eq!(former, expected, "{index}");
+        let old_specs: Vec<_> = service(&state).former.keys().copied().collect();
+        assert_eq!(old_specs, expected, "{index}");
     }
 }
 
@@ -249,6 +249,6 @@ fn only_the_newest_old_specs_are_kept() {
             at(40, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)]))),
         );
     }
-    let former = &service(&state).former;
-    assert_eq!((former.len(), former.first_key_value().unwrap().0), (FORMER_SPECS_MAX, &20));
+    let old_specs = &service(&state).former;
+    assert_eq!((old_specs.len(), old_specs.first_key_value().unwrap().0), (FORMER_SPECS_MAX, &20));
 }

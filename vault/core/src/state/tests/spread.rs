@@ -16,12 +16,12 @@ fn groups(state: &State) -> impl Iterator<Item = RecipientGroup> {
 }
 
 fn find(state: &State, name: &str) -> Recipient {
-    groups(state).flat_map(|group| group.recipients).find(|one| one.name == name).unwrap()
+    groups(state).flat_map(|group| group.recipients).find(|recipient| recipient.name == name).unwrap()
 }
 
 fn facts(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) {
-    let Recipient { held, wanted, status, .. } = find(state, name);
-    (held, wanted, status)
+    let Recipient { held, wanted: desired, status, .. } = find(state, name);
+    (held, desired, status)
 }
 
 #[test]
@@ -41,13 +41,13 @@ fn only_canaries_should_have_the_pending_version() {
 fn exited_and_unplaced_tasks_count_as_missing() {
     let state = &mut with_tasks();
     canary::report(state, 32, TaskState::Failed, 1);
-    let counts: Vec<_> = groups(state).map(|one| (one.recipients.len(), one.missing)).collect();
+    let counts: Vec<_> = groups(state).map(|group| (group.recipients.len(), group.missing)).collect();
     assert_eq!(counts, [(0, 2), (2, 0)]);
 }
 
 #[test]
 fn lag_reason_depends_on_secret_update_mode() {
-    for (follow, version, wanted, status) in [
+    for (follow, version, desired, status) in [
         (Follow::default(), "current", 2, Lagging(Lag::Delivering)),
         (Follow::Restart, "current", 2, Lagging(Lag::AwaitsRestart)),
         (Follow::Pinned, "1", 1, Exempt(VersionRef::Number(1))),
@@ -65,7 +65,7 @@ fn lag_reason_depends_on_secret_update_mode() {
         run(state, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])));
         canary::report(state, 30, TaskState::Running, 1);
         run(state, rotate(vec![new_version(5, 2)]));
-        assert_eq!(facts(state, "web.1"), (vec![1], Some(wanted), status), "{follow:?}");
+        assert_eq!(facts(state, "web.1"), (vec![1], Some(desired), status), "{follow:?}");
     }
 }
 

@@ -19,11 +19,11 @@ pub(super) fn run(state: &mut State, action: Action) {
 }
 
 fn create(n: u8, name: &str, versions: &[&str]) -> Action {
-    let one = |text: &&str| Grant {
+    let to_grant = |text: &&str| Grant {
         version: VersionRef::parse(text).unwrap(),
         ..grant(id(5), "a", text)
     };
-    let spec = granting(name, versions.iter().map(one).collect());
+    let spec = granting(name, versions.iter().map(to_grant).collect());
     Action::Service(ServiceAction::Create(service(n), Box::new(spec)))
 }
 
@@ -58,11 +58,11 @@ fn pair([current, standby]: [u32; 2]) -> Vec<HeldVersion> {
     vec![held(5, current), HeldVersion { is_standby: true, ..held(5, standby) }]
 }
 
-pub(super) fn report(state: &mut State, reached: TaskState, versions: [u32; 2]) {
-    let status = TaskStatus { state: reached, ..state.tasks.get(task(30)).unwrap().status.clone() };
-    let one =
+pub(super) fn report(state: &mut State, task_state: TaskState, versions: [u32; 2]) {
+    let status = TaskStatus { state: task_state, ..state.tasks.get(task(30)).unwrap().status.clone() };
+    let report =
         TaskReport { task: task(30), status, held: Some(pair(versions)), seen: state.index() };
-    run(state, Action::Service(ServiceAction::ReportTasks(node(), vec![one])));
+    run(state, Action::Service(ServiceAction::ReportTasks(node(), vec![report])));
 }
 
 fn assigned(state: &State) -> Vec<u32> {
@@ -77,7 +77,7 @@ fn secret(state: &State) -> &Versioned {
 #[track_caller]
 fn assert_waits(state: &State, text: &str) {
     let reason =
-        state.dependent_on_older(secret(state)).map_or(String::new(), |one| one.cause.reason);
+        state.dependent_on_older(secret(state)).map_or(String::new(), |dependent| dependent.cause.reason);
     assert!(reason.contains(text) && reason.is_empty() == text.is_empty(), "{text}: {reason}");
 }
 
@@ -91,7 +91,7 @@ fn standby_is_pending_then_previous_then_current() {
         assert_eq!(assigned(state), expected);
         report(state, TaskState::Running, expected);
     }
-    assert_eq!(state.holders(id(5)).map(|one| one.tasks).sum::<u64>(), 1);
+    assert_eq!(state.holders(id(5)).map(|holder| holder.tasks).sum::<u64>(), 1);
     assert_eq!(state.holdings(secret(state)).len(), 1);
 }
 
@@ -165,7 +165,7 @@ fn outdated_consumers_and_incomplete_reports_block_rounds() {
     let state = &mut verifying();
     run(state, activate(2, 0));
     report(state, TaskState::Running, [2, 1]);
-    for (shown, loaded, blind_spot, text) in [
+    for (mounted, loaded, blind_spot, text) in [
         ([2, 1], [1, 2], "", "restart it"),
         ([1, 2], [2, 1], "", "volume web on host"),
         ([2, 1], [2, 1], "timed out", "timed out"),
@@ -175,7 +175,7 @@ fn outdated_consumers_and_incomplete_reports_block_rounds() {
         let on_rotation = OnRotation::Nothing;
         let consumers = vec![Consumer { kind, name: "u".into(), held: pair(loaded), on_rotation }];
         let volume = "web".into();
-        let shown = pair(shown);
+        let shown = pair(mounted);
         let volumes = vec![VolumeUse { volume, shown, consumers, ..VolumeUse::default() }];
         let report =
             VolumeReport { volumes, blind_spot: blind_spot.into(), ..VolumeReport::default() };
@@ -246,5 +246,5 @@ fn awaited_task_on_a_lost_node_does_not_stop_its_job() {
     );
     let later = state.clock().plus(2 * 86_400 * 1_000_000_000);
     let changes = plan(state, later, &mut || task(99)).changes;
-    assert!(changes.iter().any(|one| matches!(one, TaskChange::Create(_))), "{changes:?}");
+    assert!(changes.iter().any(|change| matches!(change, TaskChange::Create(_))), "{changes:?}");
 }

@@ -13,9 +13,9 @@ use crate::state::table::LookupError;
 const SECOND: u64 = 1_000_000_000;
 
 fn token_id(n: u16) -> TokenId {
-    let mut drawn = [0; ENTROPY_BYTES];
-    drawn[8..10].copy_from_slice(&n.to_le_bytes());
-    TokenId::from_entropy(drawn)
+    let mut bytes = [0; ENTROPY_BYTES];
+    bytes[8..10].copy_from_slice(&n.to_le_bytes());
+    TokenId::from_entropy(bytes)
 }
 
 fn digest(n: u16) -> TokenDigest {
@@ -39,12 +39,12 @@ fn new(n: u16, role: Role, ttl_secs: Option<u64>, uses_max: Option<u32>) -> Acti
 }
 
 fn node(n: u16, role: Role) -> Node {
-    let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else { unreachable!() };
-    let mut drawn = [9; ENTROPY_BYTES];
-    drawn[8..10].copy_from_slice(&n.to_le_bytes());
+    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else { unreachable!() };
+    let mut bytes = [9; ENTROPY_BYTES];
+    bytes[8..10].copy_from_slice(&n.to_le_bytes());
     let mut pin = [7; 32];
     pin[..2].copy_from_slice(&n.to_le_bytes());
-    Node { id: NodeId::from_entropy(drawn), role, pins: vec![KeyPin(pin)], ..first.node }
+    Node { id: NodeId::from_entropy(bytes), role, pins: vec![KeyPin(pin)], ..create_args.node }
 }
 
 /// Builds the action with which node `n` joins using `token`.
@@ -70,8 +70,8 @@ fn token(state: &State, n: u16) -> &Token {
 /// Returns a cluster in which token 1 admits managers.
 fn with_token(ttl_secs: Option<u64>, uses_max: Option<u32>) -> State {
     let mut state = cluster();
-    let made = state.run(2, at(20, new(1, Role::Manager, ttl_secs, uses_max)));
-    assert_eq!(made, Outcome::Created(vec![token_id(1).object()]));
+    let outcome = state.run(2, at(20, new(1, Role::Manager, ttl_secs, uses_max)));
+    assert_eq!(outcome, Outcome::Created(vec![token_id(1).object()]));
     state
 }
 
@@ -80,8 +80,8 @@ fn token_expires_according_to_log_time() {
     let mut state = with_token(Some(10), None);
     assert_eq!(token(&state, 1).expires_at, Some(Timestamp::from_nanos(10 * SECOND + 20)));
     assert_eq!(state.run(3, at(10 * SECOND + 19, join(1, Role::Manager, 1))), joined(1));
-    let late = state.run(4, at(10 * SECOND + 20, join(2, Role::Manager, 1)));
-    assert_eq!(late, token_invalid(1, JoinTokenStatus::Expired));
+    let expired = state.run(4, at(10 * SECOND + 20, join(2, Role::Manager, 1)));
+    assert_eq!(expired, token_invalid(1, JoinTokenStatus::Expired));
     // A leader with a slow clock stamps an earlier time, but cluster time never goes backward.
     let early = state.run(5, at(20, join(3, Role::Manager, 1)));
     assert_eq!(early, token_invalid(1, JoinTokenStatus::Expired));
@@ -108,12 +108,12 @@ fn retried_join_returns_same_node_and_counts_once() {
     let mut state = with_token(None, Some(1));
     assert_eq!(state.run(3, at(30, join(1, Role::Manager, 1))), joined(1));
     // The same node requests a different ID, because it retried or contacted two managers at once.
-    let again = Node {
+    let retry = Node {
         id: NodeId::from_entropy([8; 17]),
         token: Some(token_id(1)),
         ..node(1, Role::Manager)
     };
-    let applied = state.apply(4, at(30, Action::Node(NodeAction::Admit(Box::new(again)))));
+    let applied = state.apply(4, at(30, Action::Node(NodeAction::Admit(Box::new(retry)))));
     assert_eq!(applied.outcome, joined(1));
     assert_eq!(applied.events, []);
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
@@ -126,8 +126,8 @@ fn another_nodes_key_cannot_join_or_renew() {
     state.run(3, at(30, new(2, Role::Manager, None, None)));
     assert_eq!(state.run(4, at(30, join(1, Role::Manager, 1))), joined(1));
     let before = state.node(node(1, Role::Manager).id).cloned();
-    let status = Action::Node(NodeAction::Admit(Box::new(node(1, Role::Manager))));
-    for action in [join(1, Role::Manager, 2), join(1, Role::Worker, 1), status] {
+    let default_token_join = Action::Node(NodeAction::Admit(Box::new(node(1, Role::Manager))));
+    for action in [join(1, Role::Manager, 2), join(1, Role::Worker, 1), default_token_join] {
         assert_eq!(state.run(5, at(30, action)), Outcome::Refused(Refusal::KeyTaken));
     }
     assert_eq!(state.node(node(1, Role::Manager).id).cloned(), before);
@@ -188,25 +188,25 @@ fn losing_a_manager_revokes_manager_tokens() {
     let mut demoted = state.clone();
     nodes::demote(&mut demoted, 5, id);
     assert_eq!(revoked(&demoted), [true, false], "a demotion");
-    let mut alone = state.clone();
-    alone.run(
+    let mut forced = state.clone();
+    forced.run(
         5,
         at(50, Action::Cluster(ClusterAction::ForceNewCluster(NodeId::from_entropy(entropy(2))))),
     );
-    assert_eq!(revoked(&alone), [true, false], "a forced cluster");
-    let own = state.node(id).unwrap().as_ref().clone();
-    assert_eq!(revoked(&state.alone(own)), [true, true], "a restore");
+    assert_eq!(revoked(&forced), [true, false], "a forced cluster");
+    let survivor = state.node(id).unwrap().as_ref().clone();
+    assert_eq!(revoked(&state.alone(survivor)), [true, true], "a restore");
 }
 
 #[test]
 fn rejected_join_does_not_use_up_the_token() {
     let mut state = with_token(None, Some(1));
-    let taken = Node {
+    let conflicting = Node {
         id: NodeId::from_entropy(entropy(2)),
         token: Some(token_id(1)),
         ..node(1, Role::Manager)
     };
-    let refused = state.run(3, at(30, Action::Node(NodeAction::Admit(Box::new(taken)))));
+    let refused = state.run(3, at(30, Action::Node(NodeAction::Admit(Box::new(conflicting)))));
     assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
     assert_eq!(token(&state, 1).uses, 0);
 }
@@ -225,8 +225,8 @@ fn token_limit_evicts_expired_tokens() {
     let full = Outcome::Refused(Refusal::TooManyTokens { max: TOKENS_MAX });
     assert_eq!(state.run(3, at(30, new(max, Role::Worker, None, None))), full);
     // The earliest expired token is evicted first, and only as many as necessary.
-    let made = state.run(4, at(12 * SECOND, new(max, Role::Worker, None, None)));
-    assert!(matches!(made, Outcome::Created(_)), "{made:?}");
+    let outcome = state.run(4, at(12 * SECOND, new(max, Role::Worker, None, None)));
+    assert!(matches!(outcome, Outcome::Created(_)), "{outcome:?}");
     let is_kept = |state: &State, n| state.tokens().get(token_id(n)).is_some();
     assert_eq!([0, 1, 2].map(|n| is_kept(&state, n)), [false, true, true]);
     state.run(5, at(13 * SECOND, Action::Cluster(ClusterAction::RevokeToken(token_id(2)))));
@@ -243,7 +243,7 @@ fn token_limit_evicts_expired_tokens() {
 #[test]
 fn tokens_are_unique_and_found_by_id_or_prefix() {
     let mut state = with_token(None, None);
-    for again in [new(1, Role::Manager, None, None), {
+    for duplicate in [new(1, Role::Manager, None, None), {
         let id = token_id(2);
         let digest = digest(1);
         let role = Role::Worker;
@@ -259,7 +259,7 @@ fn tokens_are_unique_and_found_by_id_or_prefix() {
             returning,
         }))
     }] {
-        let refused = state.run(3, at(30, again));
+        let refused = state.run(3, at(30, duplicate));
         assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
     }
     state.run(4, at(30, new(2, Role::Worker, None, None)));
@@ -267,18 +267,18 @@ fn tokens_are_unique_and_found_by_id_or_prefix() {
     let second = token_id(2);
     let shared = first.as_str().bytes().zip(second.as_str().bytes()).take_while(|(a, b)| a == b);
     let (shared, _) = first.as_str().split_at(shared.count());
-    let found = |reference: &str| state.tokens().find(reference).map(|token| token.id);
-    assert_eq!(found(first.as_str()), Ok(first));
-    assert_eq!(found(second.as_str().split_at(shared.len() + 1).0), Ok(second));
+    let find = |reference: &str| state.tokens().find(reference).map(|token| token.id);
+    assert_eq!(find(first.as_str()), Ok(first));
+    assert_eq!(find(second.as_str().split_at(shared.len() + 1).0), Ok(second));
     assert_eq!(
-        found(shared),
+        find(shared),
         Err(if shared.is_empty() { LookupError::NotFound } else { LookupError::Ambiguous(2) })
     );
-    assert_eq!(found("nothing"), Err(LookupError::NotFound));
-    assert_eq!(found(""), Err(LookupError::NotFound));
-    let with = |n| state.tokens().with_digest(&digest(n)).map(|token| token.id);
-    assert_eq!([with(1), with(2), with(3)], [Some(first), Some(second), None]);
-    assert_eq!(with(0x100), None, "equal byte differences must not cancel out");
+    assert_eq!(find("nothing"), Err(LookupError::NotFound));
+    assert_eq!(find(""), Err(LookupError::NotFound));
+    let find_by_digest = |n| state.tokens().with_digest(&digest(n)).map(|token| token.id);
+    assert_eq!([find_by_digest(1), find_by_digest(2), find_by_digest(3)], [Some(first), Some(second), None]);
+    assert_eq!(find_by_digest(0x100), None, "equal byte differences must not cancel out");
 }
 
 #[derive(Clone, Debug)]
@@ -297,9 +297,9 @@ fn step() -> impl Strategy<Value = TokenCommand> {
     let token = 0..3_u16;
     let node = 0..6_u16;
     let key = 0..6_u8;
-    let least = prop::option::of(1..4_u8);
+    let limit = prop::option::of(1..4_u8);
     prop_oneof![
-        2 => (token.clone(), any::<bool>(), least.clone(), least)
+        2 => (token.clone(), any::<bool>(), limit.clone(), limit)
             .prop_map(|(n, manager, ttl, uses)| TokenCommand::Create(n, manager, ttl, uses)),
         1 => token.clone().prop_map(TokenCommand::Revoke),
         6 => (node.clone(), key.clone(), prop::option::of(token))
@@ -318,10 +318,10 @@ fn action(state: &State, step: &TokenCommand) -> Action {
             new(n, role, ttl.map(u64::from), uses.map(u32::from))
         }
         TokenCommand::Revoke(n) => Action::Cluster(ClusterAction::RevokeToken(token_id(n))),
-        TokenCommand::Join(n, key, by) => {
-            let role = by.and_then(|by| state.tokens().get(token_id(by))).map(|token| token.role);
+        TokenCommand::Join(n, key, token) => {
+            let role = token.and_then(|token| state.tokens().get(token_id(token))).map(|token| token.role);
             let node = node(n, role.unwrap_or(Role::Worker));
-            let token = by.map(token_id);
+            let token = token.map(token_id);
             let pins = vec![pin(key)];
             Action::Node(NodeAction::Admit(Box::new(Node { pins, token, ..node })))
         }
@@ -364,14 +364,14 @@ fn invariant_each_key_has_one_node(state: &State) {
     for node in state.nodes() {
         assert!(node.pins.len() <= 2, "{node:?}");
         for pin in &node.pins {
-            assert_eq!(state.node_with_key(*pin).map(|found| found.id), Some(node.id));
+            assert_eq!(state.node_with_key(*pin).map(|owner| owner.id), Some(node.id));
             assert!(!seen.contains(pin), "{pin:?} belongs to two nodes");
             seen.push(*pin);
         }
     }
     for key in 0..6 {
-        let found = state.node_with_key(KeyPin([100 + key; 32]));
-        assert!(found.is_none_or(|node| node.accepts_key(KeyPin([100 + key; 32]))));
+        let owner = state.node_with_key(KeyPin([100 + key; 32]));
+        assert!(owner.is_none_or(|node| node.accepts_key(KeyPin([100 + key; 32]))));
     }
 }
 
@@ -384,25 +384,25 @@ proptest! {
         steps in prop::collection::vec(step(), 1..60),
     ) {
         let mut state = cluster();
-        let mut again = state.clone();
+        let mut replica = state.clone();
         let mut admitted: Vec<(TokenId, NodeId)> = Vec::new();
         for (index, step) in (2_u64..).zip(&steps) {
             let command = at(index * SECOND, action(&state, step));
-            let known: Vec<_> = state.nodes().map(|node| node.id).collect();
+            let existing: Vec<_> = state.nodes().map(|node| node.id).collect();
             let applied = state.apply(index, command.clone());
-            prop_assert_eq!(&applied, &again.apply(index, command));
+            prop_assert_eq!(&applied, &replica.apply(index, command));
             if matches!(applied.outcome, Outcome::Refused(_)) {
                 prop_assert!(applied.events.is_empty(), "a rejected command emitted events: {:?}", applied);
             }
-            let new = state.nodes().filter(|node| !known.contains(&node.id));
+            let new = state.nodes().filter(|node| !existing.contains(&node.id));
             admitted.extend(new.filter_map(|node| Some((node.token?, node.id))));
             for token in state.tokens().iter() {
-                let uses = admitted.iter().filter(|(by, _)| *by == token.id).count();
+                let uses = admitted.iter().filter(|(id, _)| *id == token.id).count();
                 prop_assert_eq!(u32::try_from(uses).unwrap(), token.uses);
                 prop_assert!(token.uses_max.is_none_or(|max| token.uses <= max));
             }
             invariant_each_key_has_one_node(&state);
         }
-        prop_assert_eq!(format!("{state:?}"), format!("{again:?}"));
+        prop_assert_eq!(format!("{state:?}"), format!("{replica:?}"));
     }
 }

@@ -37,12 +37,12 @@ pub(super) fn rotated() -> State {
 }
 
 /// Reports a unit that holds version 1, and returns whether the node may restart it.
-pub(super) fn report(state: &mut State, node: u8, shown: u32, restart: Restart) -> bool {
+pub(super) fn report(state: &mut State, node: u8, mounted_version: u32, restart: Restart) -> bool {
     let kind = HolderKind::Unit;
     let on_rotation = OnRotation::Restart;
     let unit = Consumer { kind, name: "shop.service".into(), held: vec![held(5, 1)], on_rotation };
     let volume = "shop".to_owned();
-    let shown = vec![held(5, shown)];
+    let shown = vec![held(5, mounted_version)];
     let volumes = vec![VolumeUse { volume, shown, consumers: vec![unit], restart }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
     run(state, Action::Service(ServiceAction::ReportVolumes(node_id(node), Box::new(report))));
@@ -51,7 +51,7 @@ pub(super) fn report(state: &mut State, node: u8, shown: u32, restart: Restart) 
 
 fn lags(state: &State) -> Vec<Option<Lag>> {
     let holdings = state.consumer_holdings(state.any_value(id(5)).unwrap());
-    holdings.into_iter().map(|one| one.lag).collect()
+    holdings.into_iter().map(|holding| holding.lag).collect()
 }
 
 #[test]
@@ -113,9 +113,9 @@ fn volume_counts_as_outdated_until_node_reports_containers() {
     let running =
         TaskReport { task: task(2), status, held: Some(vec![held(5, 2)]), seen: state.index() };
     run(state, Action::Service(ServiceAction::ReportTasks(node_id(2), vec![running])));
-    for (shown, lag) in [(1, Some(Lag::Unconfirmed)), (2, None)] {
+    for (mounted_version, lag) in [(1, Some(Lag::Unconfirmed)), (2, None)] {
         let volume = "shop".to_owned();
-        let shown = vec![held(5, shown)];
+        let shown = vec![held(5, mounted_version)];
         let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
         let report = VolumeReport { volumes, ..VolumeReport::default() };
         run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
@@ -131,18 +131,18 @@ fn unresponsive_engine_affects_only_its_mounted_volumes() {
     let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, blind_spot: "silent".into(), ..VolumeReport::default() };
     run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
-    let spots = |n| state.holder_blind_spots([node_id(2)].into(), |one| one.has(id(n)));
-    assert_eq!([spots(5).len(), spots(6).len()], [1, 0]);
+    let blind_spots = |n| state.holder_blind_spots([node_id(2)].into(), |usage| usage.has(id(n)));
+    assert_eq!([blind_spots(5).len(), blind_spots(6).len()], [1, 0]);
 }
 
 #[test]
 fn canary_prefers_a_running_node_with_a_consumer() {
     let state = &mut rotated();
     let first = |state: &State| Vec::from_iter(state.first_nodes(service(20), 1));
-    let (least, other) = if node_id(2) < node_id(3) { (2, 3) } else { (3, 2) };
-    assert_eq!(first(state), [node_id(least)]);
-    report(state, other, 2, Restart::Idle);
-    assert_eq!(first(state), [node_id(other)]);
-    run(state, Action::Node(NodeAction::Report(vec![(node_id(other), NodeStatus::Down)])));
-    assert_eq!(first(state), [node_id(least)]);
+    let (lower, higher) = if node_id(2) < node_id(3) { (2, 3) } else { (3, 2) };
+    assert_eq!(first(state), [node_id(lower)]);
+    report(state, higher, 2, Restart::Idle);
+    assert_eq!(first(state), [node_id(higher)]);
+    run(state, Action::Node(NodeAction::Report(vec![(node_id(higher), NodeStatus::Down)])));
+    assert_eq!(first(state), [node_id(lower)]);
 }

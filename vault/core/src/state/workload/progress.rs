@@ -98,10 +98,10 @@ impl Rights {
                 "expected a serial number, or at least its first {SERIAL_DIGITS_MIN} hexadecimal digits; see: coffer cert ls"
             )));
         }
-        let all = state.workload.records.with_prefix(&digits);
-        let mut visible = all.filter(|one| self.sees_certificate(one));
+        let matches = state.workload.records.with_prefix(&digits);
+        let mut visible = matches.filter(|record| self.sees_certificate(record));
         match (visible.next(), visible.next()) {
-            (Some(one), None) => Ok(one),
+            (Some(record), None) => Ok(record),
             (Some(_), Some(_)) => Err(RefusalKind::Invalid
                 .because(format!("several serial numbers start with {digits}: use more digits"))),
             (None, _) => Err(RefusalKind::NotFound
@@ -138,7 +138,7 @@ impl State {
     /// Returns what the current phase of a root rotation is waiting for. It visits every task and
     /// record.
     pub fn rotation_blockers(&self, now_secs: u64) -> BTreeSet<Blocker> {
-        let rotating = self.workload.authority.as_deref().filter(|one| one.phase != Phase::Stable);
+        let rotating = self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
         let is_old = |record: &&Arc<Record>| {
             let status = self.certificate_status(record, now_secs);
@@ -149,64 +149,64 @@ impl State {
         let mut old = self.workload.records.after(None).filter(is_old).peekable();
         let has_old = old.peek().is_some();
         let mut counts = BTreeMap::new();
-        for record in old.filter(|one| one.request.holder.service().is_none()) {
+        for record in old.filter(|record| record.request.holder.service().is_none()) {
             let holder = (record.request.scope(), record.request.holder_name());
             let (_, count) = counts.entry(holder).or_insert((record.serial, 0_usize));
             *count = count.saturating_add(1);
         }
         let outside = counts.into_iter().map(|((scope, holder), (first, count))| {
-            let what = if count == 1 { "certificate" } else { "certificates" };
+            let noun = if count == 1 { "certificate" } else { "certificates" };
             let text = format!(
-                "{holder} has {count} {what} from the old root ({scope}), starting with {:.12}",
+                "{holder} has {count} {noun} from the old root ({scope}), starting with {:.12}",
                 first.to_string()
             );
             Blocker { needs_operator: true, scope: scope.to_owned(), text }
         });
         let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
-        let tasks = tasks.filter_map(|one| self.task_blocker(&one, phase, now_secs));
+        let tasks = tasks.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
         let tasks =
-            tasks.map(|one| Blocker { needs_operator: one.needs_operator || is_late, ..one });
+            tasks.map(|blocker| Blocker { needs_operator: blocker.needs_operator || is_late, ..blocker });
         // Once the old root has no valid certificate left, an operator has nothing to protect.
-        tasks.filter(|one| has_old || !one.needs_operator).chain(outside).collect()
+        tasks.filter(|blocker| has_old || !blocker.needs_operator).chain(outside).collect()
     }
 
     fn task_blocker(
         &self,
-        one: &TaskCertificateState<'_>,
+        certificate: &TaskCertificateState<'_>,
         phase: Phase,
         now_secs: u64,
     ) -> Option<Blocker> {
-        let needed = match phase {
+        let required_revision = match phase {
             Phase::Distributing { since_index, .. } => since_index,
             Phase::Reissuing | Phase::Stable => {
-                let new = one.record.filter(|record| self.workload.is_under_active_root(record));
+                let new = certificate.record.filter(|record| self.workload.is_under_active_root(record));
                 new.map_or(u64::MAX, |record| record.index)
             }
         };
-        let name = one.task_name();
-        let scope = one.service.spec.name.to_string();
-        let task = format!("task {name} on {}", self.node_name(one.task.node));
-        let is_notified = one.grant.signal.is_some() || one.grant.exec.is_some();
-        let (needs_operator, text) = match one.holding.map(|it| (&it.report, it.at_secs)) {
+        let name = certificate.task_name();
+        let scope = certificate.service.spec.name.to_string();
+        let task = format!("task {name} on {}", self.node_name(certificate.task.node));
+        let is_notified = certificate.grant.signal.is_some() || certificate.grant.exec.is_some();
+        let (needs_operator, text) = match certificate.holding.map(|holding| (&holding.report, holding.at_secs)) {
             Some((report, _)) if !report.error.is_empty() => {
                 (true, format!("{task}: {}", report.error))
             }
             None => (false, format!("{task} is starting")),
-            Some((report, _)) if report.revision < needed => {
-                (!self.is_ready(one.task.node), format!("{task} has not received the new files"))
+            Some((report, _)) if report.revision < required_revision => {
+                (!self.is_ready(certificate.task.node), format!("{task} has not received the new files"))
             }
             Some((report, _))
-                if report.loaded_revision < needed && one.service.spec.is_volume() =>
+                if report.loaded_revision < required_revision && certificate.service.spec.is_volume() =>
             {
                 (true, format!("the users of volume {scope} may not have reloaded its files"))
             }
-            Some((report, _)) if report.loaded_revision < needed && !is_notified => {
+            Some((report, _)) if report.loaded_revision < required_revision && !is_notified => {
                 (true, format!("{task} has no signal or command, and was not restarted"))
             }
             Some((report, at_secs)) => {
                 let is_done =
-                    report.loaded_revision >= needed && now_secs.abs_diff(at_secs) >= RELOAD_SECS;
+                    report.loaded_revision >= required_revision && now_secs.abs_diff(at_secs) >= RELOAD_SECS;
                 (false, (!is_done).then(|| format!("{task} is reloading"))?)
             }
         };
@@ -218,12 +218,12 @@ impl State {
         let Some(authority) = &self.workload.authority else {
             return CertificateTroubles::default();
         };
-        let is_failing = |one: TaskCertificateState<'_>| {
-            one.holding.is_some_and(|holding| !holding.report.error.is_empty())
-                || one.record.is_some_and(|record| record.is_overdue(now_secs))
+        let is_failing = |certificate: TaskCertificateState<'_>| {
+            certificate.holding.is_some_and(|holding| !holding.report.error.is_empty())
+                || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
         };
-        let is_unloaded = |one: TaskCertificateState<'_>| {
-            let holding = one.holding.filter(|holding| holding.loaded != holding.report.serial);
+        let is_unloaded = |certificate: TaskCertificateState<'_>| {
+            let holding = certificate.holding.filter(|holding| holding.loaded != holding.report.serial);
             holding.and_then(|holding| self.workload.certificate(holding.loaded?)).is_some_and(
                 |old| {
                     (old.is_overdue(now_secs) || old.revoked.is_some())
@@ -231,9 +231,9 @@ impl State {
                 },
             )
         };
-        let services = |is_so: &dyn Fn(TaskCertificateState<'_>) -> bool| {
-            let found = self.services.iter().filter(|one| self.task_certificates(one).any(is_so));
-            found.map(|service| service.spec.name.to_string()).collect()
+        let services = |predicate: &dyn Fn(TaskCertificateState<'_>) -> bool| {
+            let matching = self.services.iter().filter(|service| self.task_certificates(service).any(predicate));
+            matching.map(|service| service.spec.name.to_string()).collect()
         };
         let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
         CertificateTroubles {
@@ -280,8 +280,8 @@ impl State {
                 overdue.remove(&(request.scope(), &request.names));
             }
         }
-        let named = overdue.into_iter();
-        named
+        let overdue = overdue.into_iter();
+        overdue
             .filter_map(|(scope, names)| Some((scope.to_owned(), names.first()?.to_string())))
             .collect()
     }

@@ -55,7 +55,7 @@ impl TaskCertificateState<'_> {
     /// Returns whether the program started with its present files, or was notified of them.
     pub fn is_loaded(&self) -> bool {
         let report = self.holding.map(|holding| &holding.report);
-        report.is_some_and(|one| one.serial.is_some() && one.loaded_revision >= one.revision)
+        report.is_some_and(|report| report.serial.is_some() && report.loaded_revision >= report.revision)
     }
 }
 
@@ -87,8 +87,8 @@ impl CertificateGrant {
         holder: Holder,
         variables: Variables,
     ) -> Result<CertificateRequest, AccessRefusal> {
-        let invalid = |why: String| {
-            RefusalKind::Invalid.because(format!("certificate {}: {why}", self.target))
+        let invalid = |reason: String| {
+            RefusalKind::Invalid.because(format!("certificate {}: {reason}", self.target))
         };
         let templates = if self.dns.is_empty() {
             profile.exact_templates(&variables)
@@ -158,26 +158,26 @@ impl State {
     pub fn plan_task_certificate(
         &self,
         node: NodeId,
-        asked: &TaskCertificateRequest,
+        task_request: &TaskCertificateRequest,
         now_secs: u64,
     ) -> Result<TaskCertificatePlan, AccessRefusal> {
-        let (service, task) = self.task_on(node, asked.task)?;
+        let (service, task) = self.task_on(node, task_request.task)?;
         // A task with an older spec is renewed only while its service still uses the profile.
         let is_granted = |grant: &&CertificateGrant| {
-            service.spec.task.certificates.iter().any(|one| one.profile == grant.profile)
+            service.spec.task.certificates.iter().any(|current| current.profile == grant.profile)
         };
-        let grant = self.grant_at(task, asked.position).filter(is_granted).ok_or_else(|| {
+        let grant = self.grant_at(task, task_request.position).filter(is_granted).ok_or_else(|| {
             RefusalKind::Denied.because("the service no longer has this certificate")
         })?;
         let holder = holder_of(task, grant);
         let shared = self.workload.shared.get(&(service.id, grant.digest()));
         let shared = shared.filter(|_| grant.per == Per::Service);
-        let latest = if grant.per == Per::Task { asked.held } else { shared.map(|one| one.serial) };
+        let latest = if grant.per == Per::Task { task_request.held } else { shared.map(|shared| shared.serial) };
         let record = latest.and_then(|serial| self.workload.certificate(serial));
         let record = record.filter(|record| record.request.holder == holder);
         let mut variables = match grant.per {
             Per::Service => Variables::default(),
-            Per::Task => self.variables_of(task, asked.address),
+            Per::Task => self.variables_of(task, task_request.address),
         };
         variables.service = Some(service.spec.name.as_str().to_ascii_lowercase());
         let profile = self.workload.profile(&grant.profile)?;
@@ -186,11 +186,11 @@ impl State {
             replaces: latest.filter(|_| record.is_some() || shared.is_some()),
             ..grant.request(&profile, holder, variables)?
         };
-        let is_fresh = |one: &&Arc<Record>| {
-            self.workload.is_fresh(one, now_secs) && one.request.names == request.names
+        let is_fresh = |record: &&Arc<Record>| {
+            self.workload.is_fresh(record, now_secs) && record.request.names == request.names
         };
         if let Some(record) = record.filter(is_fresh).cloned() {
-            return Ok(match shared.filter(|_| asked.held != latest) {
+            return Ok(match shared.filter(|_| task_request.held != latest) {
                 Some(shared) => TaskCertificatePlan::Share(record, Arc::clone(shared)),
                 None => TaskCertificatePlan::Keep(record),
             });
@@ -206,18 +206,18 @@ impl State {
     pub fn plan_after_refusal(
         &self,
         node: NodeId,
-        asked: &TaskCertificateRequest,
+        task_request: &TaskCertificateRequest,
         now_secs: u64,
     ) -> Option<TaskCertificatePlan> {
-        let (_, task) = self.task_on(node, asked.task).ok()?;
-        let grant = self.grant_at(task, asked.position)?;
-        if let Some(held) = asked.held {
+        let (_, task) = self.task_on(node, task_request.task).ok()?;
+        let grant = self.grant_at(task, task_request.position)?;
+        if let Some(held) = task_request.held {
             let record = self.workload.certificate(held)?;
-            let is_its = record.request.holder == holder_of(task, grant);
-            return is_its.then(|| TaskCertificatePlan::Keep(Arc::clone(record)));
+            let is_same_holder = record.request.holder == holder_of(task, grant);
+            return is_same_holder.then(|| TaskCertificatePlan::Keep(Arc::clone(record)));
         }
         let Ok(TaskCertificatePlan::Generate(request, _)) =
-            self.plan_task_certificate(node, asked, now_secs)
+            self.plan_task_certificate(node, task_request, now_secs)
         else {
             return None;
         };
@@ -249,9 +249,9 @@ impl State {
     ) -> Result<(&Service, &Task), AccessRefusal> {
         let task = self.tasks.get(id).filter(|task| task.node == node && should_run(task));
         let task = task.filter(|_| self.nodes.contains(&node));
-        let found =
+        let assigned =
             task.and_then(|task| Some((&**self.services.get(task.service.object())?, &**task)));
-        found.ok_or_else(|| {
+        assigned.ok_or_else(|| {
             RefusalKind::Denied.because(format!("task {id} is not assigned to this node"))
         })
     }
@@ -270,12 +270,12 @@ impl State {
         let (_, task) = self.task_on(node, report.task).ok()?;
         let holder = holder_of(task, self.grant_at(task, report.position)?);
         let record = report.serial.and_then(|serial| self.workload.certificate(serial));
-        report.serial = record.filter(|one| one.request.holder == holder).map(|one| one.serial);
+        report.serial = record.filter(|record| record.request.holder == holder).map(|record| record.serial);
         report.revision = report.revision.min(self.index);
         report.loaded_revision = report.loaded_revision.min(report.revision);
         report.error = Note::new(&report.error).as_str().into();
-        let known = self.workload.holdings.get(&(report.task, report.position));
-        known.is_none_or(|known| known.report != report).then_some(report)
+        let existing = self.workload.holdings.get(&(report.task, report.position));
+        existing.is_none_or(|existing| existing.report != report).then_some(report)
     }
 
     pub(super) fn report_certificates(
@@ -287,7 +287,7 @@ impl State {
         for report in reports {
             let Some(report) = self.filter_certificate_report(node, report) else { continue };
             let key = (report.task, report.position);
-            let before = self.workload.holdings.get(&key).and_then(|known| known.loaded);
+            let before = self.workload.holdings.get(&key).and_then(|existing| existing.loaded);
             let is_loaded = report.loaded_revision >= report.revision;
             let loaded = before.filter(|_| !is_loaded).or(report.serial);
             let holding = Holding { report, at_secs: stamp.at.secs(), loaded };
@@ -306,7 +306,7 @@ impl State {
                 service.task_spec(task.spec_index).into_iter().flat_map(|spec| &spec.certificates);
             grants.zip(0..=u8::MAX).map(move |(grant, position)| {
                 let holding = self.workload.holdings.get(&(task.id, position)).map(AsRef::as_ref);
-                let record = holding.and_then(|one| self.workload.certificate(one.report.serial?));
+                let record = holding.and_then(|holding| self.workload.certificate(holding.report.serial?));
                 TaskCertificateState {
                     service,
                     task,
@@ -329,11 +329,11 @@ impl State {
     /// Returns whether a shared grant is used by the service's current spec, or by a task that
     /// still runs an older spec.
     pub(super) fn uses_shared(&self, id: ServiceId, digest: ObjectId) -> bool {
-        let is_it =
+        let is_match =
             |grant: &CertificateGrant| grant.per == Per::Service && grant.digest() == digest;
         self.services.get(id.object()).is_some_and(|service| {
-            service.spec.task.certificates.iter().any(is_it)
-                || self.task_certificates(service).any(|one| is_it(one.grant))
+            service.spec.task.certificates.iter().any(is_match)
+                || self.task_certificates(service).any(|certificate| is_match(certificate.grant))
         })
     }
 
@@ -342,13 +342,13 @@ impl State {
         let needed = self.certificate_grants(id);
         let exists = self.services.get(id.object()).is_some();
         let workload = self.workload_mut();
-        let own = workload.shared.range((id, ObjectId::LEAST)..).take_while(|(at, _)| at.0 == id);
-        let unused = own
-            .filter(|(at, _)| !needed.contains(&at.1))
-            .map(|(at, one)| (*at, one.key, one.serial));
-        for (at, key, serial) in unused.collect::<Vec<_>>() {
+        let certificates = workload.shared.range((id, ObjectId::LEAST)..).take_while(|(shared_id, _)| shared_id.0 == id);
+        let unused = certificates
+            .filter(|(shared_id, _)| !needed.contains(&shared_id.1))
+            .map(|(shared_id, shared)| (*shared_id, shared.key, shared.serial));
+        for (shared_id, key, serial) in unused.collect::<Vec<_>>() {
             workload.records.mark_replaced(serial);
-            workload.shared.remove(&at);
+            workload.shared.remove(&shared_id);
             workload.keys.remove(&key);
         }
         if !exists {
@@ -358,8 +358,8 @@ impl State {
 
     pub(in crate::state) fn forget_holdings(&mut self, task: TaskId) {
         self.workload_mut().records.forget_task(task);
-        let own = self.workload.holdings.range((task, 0)..=(task, u8::MAX));
-        for key in own.map(|(key, _)| *key).collect::<Vec<_>>() {
+        let holdings = self.workload.holdings.range((task, 0)..=(task, u8::MAX));
+        for key in holdings.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.workload_mut().holdings.remove(&key);
         }
     }

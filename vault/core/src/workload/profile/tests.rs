@@ -26,9 +26,9 @@ fn request(names: &str) -> CertificateRequest {
 #[test]
 fn every_name_must_be_allowed() {
     let spec = spec("a.test .deep.test *.flat.test {{.Node.Hostname}}.test", "10.0.0.0/24 node");
-    let wild = Profile::parse(ProfileSpec { allows_wildcards: true, ..spec.clone() }).unwrap();
+    let wildcard = Profile::parse(ProfileSpec { allows_wildcards: true, ..spec.clone() }).unwrap();
     let plain = Profile::parse(spec).unwrap();
-    for (names, by_plain, by_wild) in [
+    for (names, plain_allows, wildcard_allows) in [
         ("a.test x.y.deep.test x.flat.test 10.0.0.7", true, true),
         ("a.test b.test", false, false),
         ("a.test 10.0.1.7", false, false),
@@ -38,8 +38,8 @@ fn every_name_must_be_allowed() {
         ("*.a.test", false, false),
         ("", false, false),
     ] {
-        let allowed = [&plain, &wild].map(|profile| profile.allow(&request(names)).is_ok());
-        assert_eq!(allowed, [by_plain, by_wild], "{names}");
+        let allowed = [&plain, &wildcard].map(|profile| profile.allow(&request(names)).is_ok());
+        assert_eq!(allowed, [plain_allows, wildcard_allows], "{names}");
     }
 }
 
@@ -107,7 +107,7 @@ fn terms_come_from_the_profile_and_holder() {
 #[test]
 fn malformed_profiles_are_rejected() {
     let valid = || spec("a.test", "");
-    for wrong in [
+    for invalid in [
         spec("", ""),
         spec("*", ""),
         ProfileSpec { name: "default".into(), ..spec(".corp.test", "") },
@@ -121,6 +121,6 @@ fn malformed_profiles_are_rejected() {
         ProfileSpec { common_name: "a\nb".into(), ..valid() },
         ProfileSpec { trust_domain: "a/b".into(), ..valid() },
     ] {
-        assert_eq!(Profile::parse(wrong.clone()).ok(), None, "{wrong:?}");
+        assert_eq!(Profile::parse(invalid.clone()).ok(), None, "{invalid:?}");
     }
 }

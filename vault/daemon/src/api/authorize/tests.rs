@@ -24,16 +24,16 @@ const PEER: Peer = Peer {
 };
 
 async fn daemon() -> (TestFolder, Arc<Daemon>) {
-    let folder = coffer_testkit::folder();
-    let space = Space::watch(folder.path().to_owned()).unwrap();
+    let dir = coffer_testkit::folder();
+    let space = Space::watch(dir.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let config = Config {
         task_data_bytes: 1 << 30,
         starts_tasks: true,
         confiner: coffer_runner::Confiner::default(),
         network_pool: coffer_runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
-        state_dir: folder.path().to_owned(),
-        run_dir: folder.path().to_owned(),
+        state_dir: dir.path().to_owned(),
+        run_dir: dir.path().to_owned(),
         listen: own_address(),
         advertise: None,
         managers: Vec::new(),
@@ -49,7 +49,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         is_rootless: false,
         engine: None,
         docker_host: None,
-        plugins: folder.path().to_owned(),
+        plugins: dir.path().to_owned(),
         inheritance: Inheritance::default(),
         volumes: None,
         serve_nodes: crate::api::serve_nodes,
@@ -57,7 +57,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let daemon = Daemon::start(config, Delivery::in_memory()).await.unwrap();
     let settings = coffer_core::cluster::settings::SettingsChange::default();
     daemon.init(crate::node::port::Addresses::default(), false, settings).await.map(drop).unwrap();
-    (folder, daemon)
+    (dir, daemon)
 }
 
 /// Returns a random loopback address, so that tests can run side by side.
@@ -66,18 +66,18 @@ fn own_address() -> std::net::SocketAddr {
     ([127, a | 1, b, c.clamp(1, 254)], 2377).into()
 }
 
-async fn meet_twice(meeting: Arc<tokio::sync::Barrier>) -> Result<Response<Body>, Infallible> {
-    meeting.wait().await;
-    meeting.wait().await;
+async fn meet_twice(barrier: Arc<tokio::sync::Barrier>) -> Result<Response<Body>, Infallible> {
+    barrier.wait().await;
+    barrier.wait().await;
     Ok(Response::new(Body::empty()))
 }
 
 /// Makes a call, and returns its status code and whether it passed the gate.
 async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bool) {
-    let is_behind = Arc::new(AtomicBool::new(false));
-    let behind = Arc::clone(&is_behind);
+    let has_passed = Arc::new(AtomicBool::new(false));
+    let handler_flag = Arc::clone(&has_passed);
     let inner = service_fn(move |_: Request<Body>| {
-        behind.store(true, Ordering::Relaxed);
+        handler_flag.store(true, Ordering::Relaxed);
         ready(Ok::<_, Infallible>(Response::new(Body::empty())))
     });
     let mut request = Request::builder().uri(path).body(Body::empty()).unwrap();
@@ -86,15 +86,15 @@ async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bo
     }
     let gate = GateLayer::new(Arc::clone(daemon)).layer(inner);
     let response = gate.oneshot(request).await.unwrap();
-    (code_of(&response), is_behind.load(Ordering::Relaxed))
+    (code_of(&response), has_passed.load(Ordering::Relaxed))
 }
 
 // Covers cases 8, 58, 70 in docs/attacks.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn disallowed_calls_are_rejected_and_audited() {
-    let (_folder, daemon) = daemon().await;
+    let (_dir, daemon) = daemon().await;
     let path = Call::SecretsCreate.path();
-    let unknown = [
+    let unknown_paths = [
         "/coffer.v1.Secrets/Reveal",
         "/coffer.v1.Secrets/create",
         "/coffer.v1.Secrets/Create/",
@@ -104,22 +104,22 @@ async fn disallowed_calls_are_rejected_and_audited() {
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         "/",
     ];
-    let mut records_wanted = Vec::new();
-    for unknown in unknown {
-        assert_eq!(call(&daemon, unknown, Some(PEER)).await, (Code::Unimplemented, false));
-        records_wanted.push((1000, 77, 0, 12));
+    let mut expected_records = Vec::new();
+    for unknown_path in unknown_paths {
+        assert_eq!(call(&daemon, unknown_path, Some(PEER)).await, (Code::Unimplemented, false));
+        expected_records.push((1000, 77, 0, 12));
     }
     // Without peer credentials from the kernel, the caller is unknown.
-    for (call_of, _, path, _) in coffer_core::access::CALLS {
+    for (known_call, _, path, _) in coffer_core::access::CALLS {
         assert_eq!(call(&daemon, path, None).await, (Code::PermissionDenied, false), "{path}");
-        records_wanted.push((u32::MAX, 0, call_of.number(), 7));
+        expected_records.push((u32::MAX, 0, known_call.number(), 7));
     }
     assert_eq!(call(&daemon, path, Some(PEER)).await, (Code::Ok, true));
-    records_wanted.push((1000, 77, Call::SecretsCreate.number(), 0));
+    expected_records.push((1000, 77, Call::SecretsCreate.number(), 0));
     // The daemon's own user counts as root, but members of the socket's group do not.
-    let own = rustix::process::geteuid().as_raw();
+    let daemon_uid = rustix::process::geteuid().as_raw();
     for (uid, expected) in
-        [(own, (Code::Ok, true)), (own.wrapping_add(1), (Code::PermissionDenied, false))]
+        [(daemon_uid, (Code::Ok, true)), (daemon_uid.wrapping_add(1), (Code::PermissionDenied, false))]
     {
         let peer = Peer {
             login_user: None,
@@ -131,27 +131,27 @@ async fn disallowed_calls_are_rejected_and_audited() {
         };
         assert_eq!(call(&daemon, Call::BackupSave.path(), Some(peer)).await, expected);
         let outcome = if expected.1 { 0 } else { 7 };
-        records_wanted.push((uid, 77, Call::BackupSave.number(), outcome));
+        expected_records.push((uid, 77, Call::BackupSave.number(), outcome));
     }
     let audit = daemon.manager().unwrap().audit().clone();
     audit.flush().unwrap();
     let records = records_of(&audit);
-    let mut seen: Vec<_> = records
+    let mut actual: Vec<_> = records
         .iter()
         .filter(|record| record.index == 0)
-        .flat_map(|one| {
-            (0..one.times).map(|_| (one.actor.uid, one.actor.pid, one.actor.call, one.outcome))
+        .flat_map(|record| {
+            (0..record.times).map(|_| (record.actor.uid, record.actor.pid, record.actor.call, record.outcome))
         })
         .collect();
-    seen.sort_unstable();
-    records_wanted.sort_unstable();
-    assert_eq!(seen, records_wanted);
+    actual.sort_unstable();
+    expected_records.sort_unstable();
+    assert_eq!(actual, expected_records);
     daemon.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_change_finishes_and_is_audited() {
-    let (_folder, daemon) = daemon().await;
+    let (_dir, daemon) = daemon().await;
     let uid = rustix::process::geteuid().as_raw();
     let changes = [
         Call::SwarmInit,
@@ -170,19 +170,19 @@ async fn abandoned_change_finishes_and_is_audited() {
     ];
     for call in changes.into_iter().chain([Call::NodesList, Call::SecretsCreate]) {
         // The handler waits at the barrier twice: when it starts, and before it finishes.
-        let meeting = Arc::new(tokio::sync::Barrier::new(2));
-        let handler = Arc::clone(&meeting);
-        let inner = service_fn(move |_: Request<Body>| meet_twice(Arc::clone(&handler)));
+        let barrier = Arc::new(tokio::sync::Barrier::new(2));
+        let handler_barrier = Arc::clone(&barrier);
+        let inner = service_fn(move |_: Request<Body>| meet_twice(Arc::clone(&handler_barrier)));
         let request = Request::builder().uri(call.path()).extension(Peer { uid, ..PEER });
         let gate = GateLayer::new(Arc::clone(&daemon)).layer(inner);
         let client = tokio::spawn(gate.oneshot(request.body(Body::empty()).unwrap()));
-        meeting.wait().await;
+        barrier.wait().await;
         client.abort();
         client.await.unwrap_err();
-        let is_running = Arc::strong_count(&meeting) > 1;
+        let is_running = Arc::strong_count(&barrier) > 1;
         assert_eq!(is_running, changes.contains(&call), "{call:?}");
         if is_running {
-            meeting.wait().await;
+            barrier.wait().await;
         }
         daemon.completions.finished().await;
     }
@@ -190,7 +190,7 @@ async fn abandoned_change_finishes_and_is_audited() {
     audit.flush().unwrap();
     let records = records_of(&audit);
     for call in changes {
-        assert!(records.iter().any(|one| one.actor.call == call.number()), "{call:?}");
+        assert!(records.iter().any(|record| record.actor.call == call.number()), "{call:?}");
     }
     daemon.shutdown().await;
 }
@@ -198,10 +198,10 @@ async fn abandoned_change_finishes_and_is_audited() {
 /// A task that outlived the daemon would panic when it polled one of the main runtime's timers.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_cancels_low_priority_tasks() {
-    let (_folder, daemon) = daemon().await;
-    let held = Arc::clone(&daemon);
+    let (_dir, daemon) = daemon().await;
+    let task_daemon = Arc::clone(&daemon);
     let connection = daemon.node_runtime.spawn(async move {
-        let _held = held;
+        let _daemon = task_daemon;
         std::future::pending::<()>().await;
     });
     daemon.shutdown().await;
@@ -220,9 +220,9 @@ fn records_of(audit: &coffer_audit::Audit) -> Vec<Record> {
 #[test]
 fn successful_polls_have_their_own_audit_limit() {
     let id = ObjectId::from_entropy([1; _]);
-    let own = LimitKey::Identity(id);
+    let key = LimitKey::Identity(id);
     let poll = Some(Call::ConsulStatusDescribe);
-    assert_eq!(audit_key(own, poll, Code::Ok), LimitKey::Polls(id));
-    assert_eq!(audit_key(own, poll, Code::PermissionDenied), own);
-    assert_eq!(audit_key(own, Some(Call::ConfigsInspect), Code::Ok), own);
+    assert_eq!(audit_key(key, poll, Code::Ok), LimitKey::Polls(id));
+    assert_eq!(audit_key(key, poll, Code::PermissionDenied), key);
+    assert_eq!(audit_key(key, Some(Call::ConfigsInspect), Code::Ok), key);
 }

@@ -80,8 +80,8 @@ impl Waiters {
             waiters.daemon.callers.spawn(Arc::clone(&waiters).follow(manager, cursor));
             Channels::default()
         });
-        let new = || Login { reader: reader.clone(), bindings: watch::Sender::default() };
-        let login = channels.logins.entry((context.payer, reader.key())).or_insert_with(new);
+        let new_login = || Login { reader: reader.clone(), bindings: watch::Sender::default() };
+        let login = channels.logins.entry((context.payer, reader.key())).or_insert_with(new_login);
         login.publish(&rights);
         Waiter {
             slot: None,
@@ -97,14 +97,14 @@ impl Waiters {
         let mut applied = manager.consensus().events().applied();
         let mut check_at = Instant::now();
         let mut had_leader_at = Instant::now();
-        let mut catalog = 0;
+        let mut catalog_index = 0;
         loop {
-            let work = Throttle::begin();
+            let throttle = Throttle::begin();
             let index = *applied.borrow_and_update();
             let names = changed_configs(&manager, cursor);
-            let newest = manager.consensus().with_state(State::catalog_index);
-            self.wake(names.as_ref(), newest != catalog);
-            (cursor, catalog) = (EventCursor::after(index), newest);
+            let new_index = manager.consensus().with_state(State::catalog_index);
+            self.wake(names.as_ref(), new_index != catalog_index);
+            (cursor, catalog_index) = (EventCursor::after(index), new_index);
             let is_due = check_at <= Instant::now();
             if is_due {
                 check_at = Instant::now() + CHECK_INTERVAL;
@@ -114,7 +114,7 @@ impl Waiters {
             if is_due && !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
                 return;
             }
-            tokio::join!(work.end().take(), sleep(PAUSE_MIN));
+            tokio::join!(throttle.end().take(), sleep(PAUSE_MIN));
             timeout_at(check_at, applied.changed()).await.ok();
         }
     }
@@ -123,7 +123,7 @@ impl Waiters {
         if names.is_some_and(BTreeSet::is_empty) && !has_catalog_changed {
             return;
         }
-        for (topic, sender) in self.channels.lock().iter().flat_map(|all| &all.topics) {
+        for (topic, sender) in self.channels.lock().iter().flat_map(|channels| &channels.topics) {
             if names.is_none_or(|names| is_affected(topic, names, has_catalog_changed)) {
                 sender.send_replace(());
             }
@@ -132,10 +132,10 @@ impl Waiters {
 
     /// Wakes the queries whose rights have changed. Returns whether the task is still needed.
     fn check(&self, manager: &Arc<Manager>, is_leaderless: bool) -> bool {
-        let is_serving = self.daemon.manager().is_ok_and(|now| Arc::ptr_eq(&now, manager));
+        let is_serving = self.daemon.manager().is_ok_and(|current| Arc::ptr_eq(&current, manager));
         let view = manager.consensus().view();
         let mut channels = self.channels.lock();
-        channels.take_if(|all| !is_serving || all.is_leaderless.is_closed());
+        channels.take_if(|channels| !is_serving || channels.is_leaderless.is_closed());
         let Some(channels) = channels.as_mut() else { return false };
         channels.topics.retain(|_, sender| !sender.is_closed());
         channels.logins.retain(|_, login| !login.bindings.is_closed());
@@ -158,8 +158,8 @@ impl Waiter {
     /// Waits until the result or the caller's rights may have changed.
     pub(super) async fn woken(&mut self) -> Result<(), Status> {
         let Self { context, slot, topic, bindings, is_leaderless } = self;
-        if let Some(reserved) = &context.reserved {
-            reserved.release();
+        if let Some(reservation) = &context.reserved {
+            reservation.release();
         }
         let slot = slot.get_or_insert_with(|| context.waiters.slots.take(context.payer));
         let is_serving = slot.run_while_held(async {

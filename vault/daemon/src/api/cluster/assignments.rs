@@ -55,21 +55,21 @@ pub(in crate::api) async fn stream_assignments(
     };
     let mut before = Arc::new(Assignments::new());
     loop {
-        let now = Arc::clone(&assigned.borrow_and_update().assignments);
+        let current = Arc::clone(&assigned.borrow_and_update().assignments);
         if engine.is_some() && !outgoing.is_begun {
             // An engine stops any task missing from the first message, so that message cannot be
             // split, yet old engines have a low message size limit. Send the tasks that the engine
             // may already know first, and the rest in later messages.
-            let known = known_to(&manager, &now);
-            if outgoing.change(&manager, &before, &known).await.is_err() {
+            let known_tasks = known_to(&manager, &current);
+            if outgoing.change(&manager, &before, &known_tasks).await.is_err() {
                 return;
             }
-            before = Arc::new(known);
+            before = Arc::new(known_tasks);
         }
-        if outgoing.change(&manager, &before, &now).await.is_err() {
+        if outgoing.change(&manager, &before, &current).await.is_err() {
             return;
         }
-        before = now;
+        before = current;
         tokio::select! {
             changed = assigned.changed() => if changed.is_err() { return },
             () = outgoing.messages.closed() => return,
@@ -79,26 +79,26 @@ pub(in crate::api) async fn stream_assignments(
 
 /// Returns the tasks that an engine may already know: those that it has reported on, plus as many
 /// others as fit in one message.
-fn known_to(manager: &Manager, now: &Assignments) -> Assignments {
+fn known_to(manager: &Manager, current: &Assignments) -> Assignments {
     let view = manager.consensus().view();
-    let bytes = |task: &Assignment| {
-        let size = |key: ValueKey| {
+    let task_size = |task: &Assignment| {
+        let value_size = |key: ValueKey| {
             let object = view.state.of_class(key.class).get(key.object)?;
             object.version(key.version).map(|version| version.sealed.text.len())
         };
-        task.values().filter_map(size).fold(0, usize::saturating_add)
+        task.values().filter_map(value_size).fold(0, usize::saturating_add)
     };
-    let mut room = ENGINE_BYTES;
+    let mut budget = ENGINE_BYTES;
     let mut is_known = |task: &Assignment| {
         if task.reached > TaskState::Assigned {
             return true;
         }
-        let rest = room.checked_sub(bytes(task));
-        room = rest.unwrap_or(room);
+        let rest = budget.checked_sub(task_size(task));
+        budget = rest.unwrap_or(budget);
         rest.is_some()
     };
-    let known = now.iter().filter(|(_, task)| is_known(task));
-    known.map(|(id, task)| (*id, task.clone())).collect()
+    let known_tasks = current.iter().filter(|(_, task)| is_known(task));
+    known_tasks.map(|(id, task)| (*id, task.clone())).collect()
 }
 
 /// An error indicating that the node is no longer listening.
@@ -135,17 +135,17 @@ impl AssignmentStream {
         starting.flat_map(Assignment::files).collect()
     }
 
-    /// Sends the differences between `before` and `now`.
+    /// Sends the differences between `before` and `current`.
     async fn change(
         &mut self,
         manager: &Arc<Manager>,
         before: &Assignments,
-        now: &Assignments,
+        current: &Assignments,
     ) -> Result<(), Disconnected> {
-        let had = self.values(before);
-        let needed = self.values(now);
-        self.add_values(manager, &needed - &had).await?;
-        for (id, task) in now {
+        let old_keys = self.values(before);
+        let new_keys = self.values(current);
+        self.add_values(manager, &new_keys - &old_keys).await?;
+        for (id, task) in current {
             let task = match self.engine {
                 _ if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) => None,
                 Some(node) => self.for_engine(manager, *id, node, task).await?,
@@ -155,22 +155,22 @@ impl AssignmentStream {
             let bytes = task.encoded_len();
             self.add(AssignmentAction::Update, Item::Task(task), bytes).await?;
         }
-        for id in before.keys().filter(|id| !now.contains_key(id)) {
+        for id in before.keys().filter(|id| !current.contains_key(id)) {
             let task = swarmkit::Task { id: id.to_string(), ..Default::default() };
             self.add(AssignmentAction::Remove, Item::Task(task), 0).await?;
         }
         let is_starting =
-            |id: &TaskId| now.get(id).is_some_and(|task| task.reached < TaskState::Running);
-        let filled: Vec<_> =
+            |id: &TaskId| current.get(id).is_some_and(|task| task.reached < TaskState::Running);
+        let rendered_ids: Vec<_> =
             self.filled.extract_if(.., |id, _| !is_starting(id)).flat_map(|(_, ids)| ids).collect();
         for (class, id) in
-            had.difference(&needed).map(|key| (key.class, wire_id(*key))).chain(filled)
+            old_keys.difference(&new_keys).map(|key| (key.class, wire_id(*key))).chain(rendered_ids)
         {
             let value = AssignedValue { id, ..Default::default() };
             self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
         }
-        let is_said = self.part.is_empty() && !self.has_more;
-        if is_said && self.is_begun { Ok(()) } else { self.send(false).await }
+        let is_flushed = self.part.is_empty() && !self.has_more;
+        if is_flushed && self.is_begun { Ok(()) } else { self.send(false).await }
     }
 
     async fn add_values(
@@ -211,15 +211,15 @@ impl AssignmentStream {
         else {
             return Ok(Some(outgoing));
         };
-        let filled = match templates::fill(manager, id, node, task, container).await {
-            Ok(filled) => filled,
+        let rendered = match templates::fill(manager, id, node, task, container).await {
+            Ok(rendered) => rendered,
             // Ignore the error, because the engine has already created the container and only needs
             // its desired state.
             Err(_) if task.reached > TaskState::Assigned => return Ok(Some(outgoing)),
             Err(error) => {
                 let state = TaskState::Rejected;
-                let at = clock::now();
-                let status = TaskStatus { state, at, error, exit_code: None, container: None };
+                let now = clock::now();
+                let status = TaskStatus { state, at: now, error, exit_code: None, container: None };
                 let report = TaskReport { task: id, status, held: None, seen: 0 };
                 manager
                     .act(Action::Service(ServiceAction::ReportTasks(node, vec![report])))
@@ -228,8 +228,8 @@ impl AssignmentStream {
                 return Ok(None);
             }
         };
-        self.filled.insert(id, filled.keys().cloned().collect());
-        for ((class, id), value) in filled {
+        self.filled.insert(id, rendered.keys().cloned().collect());
+        for ((class, id), value) in rendered {
             let data = value.content.expose().to_vec();
             let bytes = value.content.len();
             let meta = Some(swarmkit::Meta { created_at: Some(time_of(value.created_at.nanos())) });
@@ -259,23 +259,23 @@ impl AssignmentStream {
         // Allow for the overhead of IDs and numbers.
         self.bytes = self.bytes.saturating_add(bytes).saturating_add(256);
         // An engine stops any task missing from the first message, so never split that one.
-        let may_be_cut = self.engine.is_none() || self.is_begun;
-        let most = if self.engine.is_some() { ENGINE_BYTES } else { ASSIGNMENT_BYTES_MAX / 2 };
-        let is_full = self.bytes >= most;
-        if is_full && may_be_cut { self.send(true).await } else { Ok(()) }
+        let can_split = self.engine.is_none() || self.is_begun;
+        let max_bytes = if self.engine.is_some() { ENGINE_BYTES } else { ASSIGNMENT_BYTES_MAX / 2 };
+        let is_full = self.bytes >= max_bytes;
+        if is_full && can_split { self.send(true).await } else { Ok(()) }
     }
 
-    async fn send(&mut self, coffer_goes_on: bool) -> Result<(), Disconnected> {
+    async fn send(&mut self, has_more: bool) -> Result<(), Disconnected> {
         let kind = if self.is_begun { Type::Incremental } else { Type::Complete };
         let applies_to = if self.is_begun { self.count.to_string() } else { String::new() };
         self.count = self.count.saturating_add(1);
-        (self.is_begun, self.has_more, self.bytes) = (true, coffer_goes_on, 0);
+        (self.is_begun, self.has_more, self.bytes) = (true, has_more, 0);
         let message = AssignmentsMessage {
             r#type: kind.into(),
             applies_to,
             results_in: self.count.to_string(),
             changes: std::mem::take(&mut self.part),
-            coffer_goes_on,
+            coffer_goes_on: has_more,
         };
         self.messages.send(Ok(message)).await.map_err(|_| Disconnected)
     }
@@ -295,13 +295,13 @@ fn open(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, u
 let version = key.version;
         tracing::error!(%object, version, %error, "cannot decrypt a secret or config for a node's task");
     });
-    let found = opened.ok()??;
+    let decrypted = opened.ok()??;
     // This buffer, and the transport's, are wiped when they are freed.
-    let data = found.content.expose().to_vec();
-    let created_at = time_of(found.created_at.nanos());
+    let data = decrypted.content.expose().to_vec();
+    let created_at = time_of(decrypted.created_at.nanos());
     let bytes = data.len();
     let driver = || swarmkit::Driver { name: template::DRIVER.to_owned(), ..Default::default() };
-    let templating = found.is_template.then(driver);
+    let templating = decrypted.is_template.then(driver);
     let value = AssignedValue {
         id: wire_id(key),
         meta: Some(swarmkit::Meta { created_at: Some(created_at) }),
@@ -331,8 +331,8 @@ pub(in crate::api) fn reports(
     node: NodeId,
     updates: Vec<swarmkit::TaskStatusUpdate>,
 ) -> Result<Vec<TaskReport>, Status> {
-    let held = updates.iter().map(|update| update.coffer_held.len()).sum::<usize>();
-    if updates.len() > TASK_CHANGES_MAX || held > 2 * HELD_REPORTED_MAX {
+    let held_count = updates.iter().map(|update| update.coffer_held.len()).sum::<usize>();
+    if updates.len() > TASK_CHANGES_MAX || held_count > 2 * HELD_REPORTED_MAX {
         return Err(Status::invalid_argument("too many task updates in one call"));
     }
     // Keep only the last update for each task.
@@ -340,10 +340,10 @@ pub(in crate::api) fn reports(
     for update in updates {
         let id = TaskId::parse(&update.task_id);
         let id = id.map_err(|_| Status::invalid_argument("invalid task ID"))?;
-        let own = state.tasks().get(id).filter(|task| task.node == node);
-        let Some(own) = own.filter(|task| !task.status.state.has_ended()) else { continue };
+        let task = state.tasks().get(id).filter(|task| task.node == node);
+        let Some(task) = task.filter(|task| !task.status.state.has_ended()) else { continue };
         // Skip updates that change nothing, so that repeated reports cause no writes.
-        newest.extend(state.filter_report(own, report(id, update)?).map(|report| (id, report)));
+        newest.extend(state.filter_report(task, report(id, update)?).map(|report| (id, report)));
     }
     Ok(newest.into_values().collect())
 }

@@ -31,31 +31,31 @@ impl AuditRelay for Daemon {
         &self,
         request: Request<Streaming<v1::AuditPage>>,
     ) -> Result<Response<Self::ServeStream>, Status> {
-        let questions = self.relay.listen(caller(&request)?);
-        let (worker, asked) = mpsc::channel(1);
-        tokio::spawn(relay(questions, worker, request.into_inner()));
-        Ok(Response::new(ReceiverStream::new(asked)))
+        let requests = self.relay.listen(caller(&request)?);
+        let (worker, receiver) = mpsc::channel(1);
+        tokio::spawn(relay(requests, worker, request.into_inner()));
+        Ok(Response::new(ReceiverStream::new(receiver)))
     }
 }
 
 async fn relay(
-    mut questions: mpsc::Receiver<RelayedRequest>,
+    mut requests: mpsc::Receiver<RelayedRequest>,
     worker: PageRequests,
     mut pages: Streaming<v1::AuditPage>,
 ) -> Option<()> {
     loop {
-        let (asked, answer) = tokio::select! {
-            question = questions.recv() => question?,
+        let (request, reply) = tokio::select! {
+            request = requests.recv() => request?,
             () = worker.closed() => return None,
-            unasked = pages.message() => {
+            unexpected = pages.message() => {
                 let refusal = Status::invalid_argument("received an audit page that was not requested");
-                return worker.send(Err(unasked.transpose()?.err().unwrap_or(refusal))).await.ok();
+                return worker.send(Err(unexpected.transpose()?.err().unwrap_or(refusal))).await.ok();
             }
         };
-        worker.send(Ok(asked)).await.ok()?;
+        worker.send(Ok(request)).await.ok()?;
         let page = timeout(PAGE_TIMEOUT, pages.message()).await.ok()?.ok()??;
         // The requester may have disconnected.
-        answer.send(page).ok();
+        reply.send(page).ok();
     }
 }
 
@@ -63,14 +63,14 @@ impl Daemon {
     pub(super) async fn audit_page(
         &self,
         manager: &Manager,
-        asked: v1::AuditPageRequest,
+        request: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
         let node =
-            NodeId::parse(&asked.node).map_err(|_| Status::invalid_argument("invalid node ID"))?;
+            NodeId::parse(&request.node).map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if node != manager.node_id() {
-            return self.relay.ask(node, asked).await;
+            return self.relay.ask(node, request).await;
         }
-        Files { audit: manager.audit().clone(), opens: self.opens()? }.page(asked, false).await
+        Files { audit: manager.audit().clone(), opens: self.opens()? }.page(request, false).await
     }
 }
 
@@ -81,7 +81,7 @@ pub(in crate::api) async fn check(
     numbers: Vec<u64>,
 ) -> Result<v1::CheckAuditResponse, Status> {
     // The manager that received the original request has already limited concurrency.
-    let reports = scan(true, move |is_wanted| manager.check_audit(&numbers, is_wanted)).await?;
+    let reports = scan(true, move |should_continue| manager.check_audit(&numbers, should_continue)).await?;
     let reports =
         reports.map_err(|error| Status::data_loss(coffer_os::error_chain::chain(&error)))?;
     Ok(v1::CheckAuditResponse { reports: reports.iter().map(audit_report_to).collect() })

@@ -31,8 +31,8 @@ impl Ca for Daemon {
             |cluster| cluster.root_certificate.as_bytes().to_vec(),
         );
         let coffer_now_secs = manager.wall_time().secs();
-        let answer = swarmkit::GetRootCaCertificateResponse { certificate, coffer_now_secs };
-        Ok(Response::new(answer))
+        let response = swarmkit::GetRootCaCertificateResponse { certificate, coffer_now_secs };
+        Ok(Response::new(response))
     }
 }
 
@@ -41,14 +41,14 @@ impl NodeCa for Daemon {
         &self,
         request: Request<swarmkit::IssueNodeCertificateRequest>,
     ) -> Result<Response<swarmkit::IssueNodeCertificateResponse>, Status> {
-        let proven = request
+        let identity = request
             .extensions()
             .get::<ProvenIdentity>()
             .cloned()
             .unwrap_or(ProvenIdentity::Nothing);
-        let asked = request.into_inner();
+        let request = request.into_inner();
         let manager = self.manager()?;
-        let availability = match node_spec::Availability::try_from(asked.availability) {
+        let availability = match node_spec::Availability::try_from(request.availability) {
             Ok(node_spec::Availability::Active) => Availability::Active,
             Ok(node_spec::Availability::Pause) => Availability::Pause,
             Ok(node_spec::Availability::Drain) => Availability::Drain,
@@ -56,8 +56,8 @@ impl NodeCa for Daemon {
         };
         // Limit concurrency, because all calls that are waiting for the same response from the
         // leader resume at once.
-        let issuing = Box::pin(issue_to(&manager, proven, &asked, availability));
-        let id = self.turns.take(issuing).await?;
+        let issuance = Box::pin(issue_to(&manager, identity, &request, availability));
+        let id = self.turns.take(issuance).await?;
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
             node_id: id.to_string(),
             node_membership: node_spec::Membership::Accepted.into(),
@@ -95,24 +95,24 @@ impl NodeCa for Daemon {
 /// Issues a certificate to a caller authenticated by its certificate, its key, or a join token.
 async fn issue_to(
     manager: &Manager,
-    proven: ProvenIdentity,
-    asked: &swarmkit::IssueNodeCertificateRequest,
+    identity: ProvenIdentity,
+    request: &swarmkit::IssueNodeCertificateRequest,
     availability: Availability,
 ) -> Result<NodeId, Status> {
-    let issued = match proven {
-        ProvenIdentity::Node(claim) if asked.token.is_empty() => {
-            manager.renew(node_of(&claim)?, KeyPin(*claim.key.bytes()), &asked.csr).await
+    let issued = match identity {
+        ProvenIdentity::Node(claim) if request.token.is_empty() => {
+            manager.renew(node_of(&claim)?, KeyPin(*claim.key.bytes()), &request.csr).await
         }
         ProvenIdentity::Key(claim) => {
             let id = node_of(&claim)?;
             let key = KeyPin(*claim.key.bytes());
-            manager.renew_expired(id, key, &asked.csr).await
+            manager.renew_expired(id, key, &request.csr).await
         }
         ProvenIdentity::Nothing | ProvenIdentity::Node(_) | ProvenIdentity::Peer(_) => {
-            let level = Some(Level(asked.coffer_level)).filter(|level| *level >= Level::FIRST);
-            let request = asked.csr.as_slice();
-            let token = asked.token.as_str();
-            manager.admit(Applicant { request, token, availability, level }).await
+            let level = Some(Level(request.coffer_level)).filter(|level| *level >= Level::FIRST);
+            let csr = request.csr.as_slice();
+            let token = request.token.as_str();
+            manager.admit(Applicant { request: csr, token, availability, level }).await
         }
     };
     issued.map_err(|error| of_admit(&error))

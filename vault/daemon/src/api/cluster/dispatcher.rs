@@ -55,30 +55,30 @@ fn origin<T>(request: &Request<T>) -> Option<IpAddr> {
 
 /// Parses a worker's description. A stock engine advertises no address, so `origin` is used.
 fn parse_description(
-    said: Option<swarmkit::NodeDescription>,
+    reported: Option<swarmkit::NodeDescription>,
     origin: Option<IpAddr>,
     manager_addr: &str,
 ) -> Result<WorkerDescription, Status> {
-    let said = said.unwrap_or_default();
-    let platform = said.platform.unwrap_or_default();
-    let engine = said.engine.unwrap_or_default();
-    let resources = said.resources.unwrap_or_default();
-    let own = manager_addr.parse().ok().map(|addr: SocketAddr| addr.ip());
-    let advertised = said.coffer_address.and_then(|text| text.parse().ok());
+    let reported = reported.unwrap_or_default();
+    let platform = reported.platform.unwrap_or_default();
+    let engine = reported.engine.unwrap_or_default();
+    let resources = reported.resources.unwrap_or_default();
+    let manager_ip = manager_addr.parse().ok().map(|addr: SocketAddr| addr.ip());
+    let advertised = reported.coffer_address.and_then(|text| text.parse().ok());
     let machine = Machine {
         os: platform.os,
         architecture: platform.architecture,
         nano_cpus: u64::try_from(resources.nano_cpus).unwrap_or(0),
         memory_bytes: u64::try_from(resources.memory_bytes).unwrap_or(0),
         labels: Labels::default(),
-        runs_images: said.coffer_runs_images,
-        engine_silent_since: (said.coffer_engine_silent_since > 0)
-            .then(|| Timestamp::from_nanos(said.coffer_engine_silent_since)),
-        is_rootless: said.coffer_is_rootless,
-        address: advertised.into_iter().chain(origin).find_map(|one| worker_address(one, own)),
+        runs_images: reported.coffer_runs_images,
+        engine_silent_since: (reported.coffer_engine_silent_since > 0)
+            .then(|| Timestamp::from_nanos(reported.coffer_engine_silent_since)),
+        is_rootless: reported.coffer_is_rootless,
+        address: advertised.into_iter().chain(origin).find_map(|address| worker_address(address, manager_ip)),
     };
-    let level = Level(said.coffer_level.max(Level::FIRST.0));
-    let hostname = said.hostname;
+    let level = Level(reported.coffer_level.max(Level::FIRST.0));
+    let hostname = reported.hostname;
     let engine_version = engine.engine_version;
     let description = WorkerDescription { hostname, engine_version, level, machine };
     let description = description.with_labels(engine.labels);
@@ -138,8 +138,8 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
 /// Returns the next heartbeat period, with jitter to spread the load.
 fn next_beat() -> swarmkit::Period {
     let spread = u64::try_from(WORKER_BEAT_SPREAD.as_millis()).unwrap_or(0);
-    let draw = u64::from(u16::from_le_bytes(entropy::random())) % (2 * spread + 1);
-    let millis = u64::try_from(WORKER_BEAT.as_millis()).unwrap_or(0) - spread + draw;
+    let jitter = u64::from(u16::from_le_bytes(entropy::random())) % (2 * spread + 1);
+    let millis = u64::try_from(WORKER_BEAT.as_millis()).unwrap_or(0) - spread + jitter;
     let nanos = i32::try_from(millis % 1_000 * 1_000_000).unwrap_or(0);
     swarmkit::Period { seconds: i64::try_from(millis / 1_000).unwrap_or(0), nanos }
 }
@@ -155,13 +155,13 @@ impl Dispatcher for Daemon {
         let id = caller(&request)?;
         let origin = origin(&request);
         let mut description = request.into_inner().description;
-        let tls = description.as_mut().and_then(|said| said.tls_info.take());
-        let trusted = tls.unwrap_or_default().trust_root;
+        let tls = description.as_mut().and_then(|description| description.tls_info.take());
+        let trust_root = tls.unwrap_or_default().trust_root;
         let manager = self.manager()?;
-        let said = parse_description(description, origin, &manager.announced_address())?;
-        let begun = manager.begin_session(id, said, &trusted).await;
-        let begun = begun.map_err(|error| of_session(&error))?;
-        let NewSession { session, session_info } = begun;
+        let description = parse_description(description, origin, &manager.announced_address())?;
+        let new_session = manager.begin_session(id, description, &trust_root).await;
+        let new_session = new_session.map_err(|error| of_session(&error))?;
+        let NewSession { session, session_info } = new_session;
         let messages =
             WatchStream::new(session_info).map(move |update| Ok(message(id, session, &update)));
         Ok(Response::new(Box::pin(messages)))
@@ -173,21 +173,21 @@ impl Dispatcher for Daemon {
     ) -> Result<Response<swarmkit::HeartbeatResponse>, Status> {
         let id = caller(&request)?;
         let origin = origin(&request);
-        let beat = request.into_inner();
-        let session = session_id(&beat.session_id)?;
+        let heartbeat = request.into_inner();
+        let session = session_id(&heartbeat.session_id)?;
         let manager = self.manager()?;
-        let heard = if beat.coffer_leaves {
+        let result = if heartbeat.coffer_leaves {
             manager.end_session(id, session).await
-        } else if !beat.coffer_trusts.is_empty() {
-            manager.update_trust(id, session, &beat.coffer_trusts).await
-        } else if beat.coffer_description.is_some() {
-            let said =
-                parse_description(beat.coffer_description, origin, &manager.announced_address())?;
-            manager.update_description(id, session, said).await
+        } else if !heartbeat.coffer_trusts.is_empty() {
+            manager.update_trust(id, session, &heartbeat.coffer_trusts).await
+        } else if heartbeat.coffer_description.is_some() {
+            let description =
+                parse_description(heartbeat.coffer_description, origin, &manager.announced_address())?;
+            manager.update_description(id, session, description).await
         } else {
             manager.sessions().beat(id, session)
         };
-        heard.map_err(|error| of_session(&error))?;
+        result.map_err(|error| of_session(&error))?;
         Ok(Response::new(swarmkit::HeartbeatResponse { period: Some(next_beat()) }))
     }
 
@@ -196,30 +196,30 @@ impl Dispatcher for Daemon {
         request: Request<swarmkit::UpdateTaskStatusRequest>,
     ) -> Result<Response<swarmkit::UpdateTaskStatusResponse>, Status> {
         let id = caller(&request)?;
-        let said = request.into_inner();
-        let session = session_id(&said.session_id)?;
+        let request = request.into_inner();
+        let session = session_id(&request.session_id)?;
         let manager = self.manager()?;
         manager.sessions().beat(id, session).map_err(|error| of_session(&error))?;
-        if let Some(bytes) = said.coffer_volumes {
+        if let Some(bytes) = request.coffer_volumes {
             let report = decode_volume_report(&bytes);
             let report = report.map_err(|_| Status::invalid_argument("invalid volume report"))?;
-            let news = manager.volume_news(id, report).await?;
-            if news.is_some() {
-                let may = manager.sessions().may_write(id, session).await;
-                may.map_err(|error| of_session(&error))?;
+            let changes = manager.volume_news(id, report).await?;
+            if changes.is_some() {
+                let permission = manager.sessions().may_write(id, session).await;
+                permission.map_err(|error| of_session(&error))?;
             }
-            let coffer_restart_turns = manager.restart_turns(id, news).await?;
+            let coffer_restart_turns = manager.restart_turns(id, changes).await?;
             return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
         }
-        if said.updates.is_empty() {
+        if request.updates.is_empty() {
             // A worker's `status` sends an empty update to check whether the managers have a
             // majority.
             manager.read().await?;
         }
-        let reports = assignments::reports(&manager.consensus().view().state, id, said.updates)?;
+        let reports = assignments::reports(&manager.consensus().view().state, id, request.updates)?;
         if !reports.is_empty() {
-            let may = manager.sessions().may_write(id, session).await;
-            may.map_err(|error| of_session(&error))?;
+            let permission = manager.sessions().may_write(id, session).await;
+            permission.map_err(|error| of_session(&error))?;
             manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
@@ -259,10 +259,10 @@ impl Dispatcher for Daemon {
         let session = session_id(&request.into_inner().session_id)?;
         let manager = self.manager()?;
         let assigned = manager.assigned(id, session).map_err(|error| of_session(&error))?;
-        let (messages, update) = mpsc::channel(1);
-        let telling = assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
-        let telling = self.node_runtime.spawn(telling);
-        manager.sessions().set_stream_task(id, session, telling.abort_handle());
-        Ok(Response::new(Box::pin(ReceiverStream::new(update))))
+        let (messages, receiver) = mpsc::channel(1);
+        let streamer = assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
+        let task = self.node_runtime.spawn(streamer);
+        manager.sessions().set_stream_task(id, session, task.abort_handle());
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }

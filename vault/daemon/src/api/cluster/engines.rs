@@ -45,7 +45,7 @@ fn describe(
     registry: Option<String>,
 ) -> swarmkit::ContainerSpec {
     let image = spec.image.as_ref();
-    let of_class = |class: Class| {
+    let references_for = |class: Class| {
         // Keep the order of the grants. A grant without a version is still listed, so that the
         // engine reports it as missing.
         let grants = spec.grants.iter().zip(&task.versions);
@@ -60,7 +60,7 @@ fn describe(
         dir: if spec.workdir.is_root() { String::new() } else { spec.workdir.as_str().to_owned() },
         user: image.map_or_else(String::new, |image| image.user.as_str().to_owned()),
         stop_grace_period: Some(time_of(spec.stop.grace_ns)),
-        secrets: of_class(Class::Secret),
+        secrets: references_for(Class::Secret),
         hostname: spec.hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
         // If this is unset, the engine uses the image's health check.
         healthcheck: match &spec.health {
@@ -70,7 +70,7 @@ fn describe(
             health => health.as_ref().map(self::health),
         },
         stop_signal: spec.stop.signal.to_string(),
-        configs: of_class(Class::Config),
+        configs: references_for(Class::Config),
         pull_options: registry.map(|registry_auth| swarmkit::PullOptions { registry_auth }),
         ..swarmkit::ContainerSpec::default()
     };

@@ -30,31 +30,31 @@ impl Suspects {
     /// Checks a DER certificate that a peer presented, and tracks it if it looks forged.
     pub(in crate::api) fn observe(&self, certificate: &[u8], claim: &Claim, state: &State) {
         let certificate = Digest::of(certificate);
-        let made_secs = claim.issued_secs();
-        let is_ours = state.cluster().is_some_and(|own| own.id.as_str() == claim.cluster);
-        if !is_ours || !state.is_forged(certificate, made_secs, &claim.node) {
+        let issued_secs = claim.issued_secs();
+        let is_ours = state.cluster().is_some_and(|cluster| cluster.id.as_str() == claim.cluster);
+        if !is_ours || !state.is_forged(certificate, issued_secs, &claim.node) {
             return;
         }
-        let mut all = self.0.lock();
-        if all.len() < SUSPECTS_MAX && all.iter().all(|one| one.certificate != certificate) {
+        let mut suspects = self.0.lock();
+        if suspects.len() < SUSPECTS_MAX && suspects.iter().all(|suspect| suspect.certificate != certificate) {
             let node = claim.node.clone();
             let since = Instant::now();
-            all.push(Suspect { certificate, made_secs, node, since });
+            suspects.push(Suspect { certificate, made_secs: issued_secs, node, since });
         }
     }
 
     /// Returns whether any suspect's grace period has expired.
     pub(in crate::api) fn are_due(&self) -> bool {
-        self.0.lock().iter().any(|one| one.since.elapsed() >= REPLICATION_GRACE)
+        self.0.lock().iter().any(|suspect| suspect.since.elapsed() >= REPLICATION_GRACE)
     }
 
     /// Returns the nodes named in forged certificates. Each certificate is reported once.
     pub(in crate::api) fn found(&self, state: &State) -> Vec<String> {
-        let mut all = self.0.lock();
-        all.retain(|one| state.is_forged(one.certificate, one.made_secs, &one.node));
-        let (found, rest) =
-            all.drain(..).partition::<Vec<_>, _>(|one| one.since.elapsed() >= REPLICATION_GRACE);
-        *all = rest;
-        found.into_iter().map(|one| one.node).collect()
+        let mut suspects = self.0.lock();
+        suspects.retain(|suspect| state.is_forged(suspect.certificate, suspect.made_secs, &suspect.node));
+        let (forged, rest) =
+            suspects.drain(..).partition::<Vec<_>, _>(|suspect| suspect.since.elapsed() >= REPLICATION_GRACE);
+        *suspects = rest;
+        forged.into_iter().map(|suspect| suspect.node).collect()
     }
 }

@@ -93,23 +93,23 @@ impl NewConnection {
 
 /// Reads the client hello, and either forwards the connection or completes the handshake locally.
 pub(in crate::api) async fn route_connection(
-    begun: NewConnection,
+    connection: NewConnection,
     from: IpAddr,
     tls: &Tls,
     daemon: &Weak<Daemon>,
 ) -> io::Result<RoutedConnection> {
-    let NewConnection { wire, ahead, route } = begun;
+    let NewConnection { wire, ahead, route } = connection;
     let buffered = (route == Route::Direct).then(Vec::new);
-    let kept = RecordingWire { wire, buffered, ahead, bytes_left: Some(HANDSHAKE_BYTES_MAX) };
-    let mut start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), kept).await?;
+    let recorder = RecordingWire { wire, buffered, ahead, bytes_left: Some(HANDSHAKE_BYTES_MAX) };
+    let mut start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), recorder).await?;
     let buffered = start.io.buffered.take();
     let is_for_leader = start.client_hello().server_name() == Some(LEADER_NAME);
     if let Some(buffered) = buffered.filter(|_| is_for_leader)
-        && let Some(to) = remote_leader(daemon)
+        && let Some(target) = remote_leader(daemon)
     {
-        let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(to.addr)).await;
+        let connect_result = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(target.addr)).await;
         // An unreachable leader may have been deposed. In that case, respond from this manager.
-        if let Ok(Ok(leader)) = dialing {
+        if let Ok(Ok(leader)) = connect_result {
             leader.set_nodelay()?;
             let node = start.io.wire;
             let buffered = [forward_header(from), buffered].concat();
@@ -117,7 +117,7 @@ pub(in crate::api) async fn route_connection(
                 node,
                 leader,
                 buffered,
-                leader_id: to.id,
+                leader_id: target.id,
             }));
         }
     }
@@ -139,8 +139,8 @@ fn forward_header(from: IpAddr) -> Vec<u8> {
 /// Returns the leader, if it is another manager.
 fn remote_leader(daemon: &Weak<Daemon>) -> Option<Leader> {
     let manager = daemon.upgrade()?.manager().ok()?;
-    let standing = manager.consensus().raft_status();
-    let leader = standing.leader_member().filter(|_| !standing.is_leader)?;
+    let status = manager.consensus().raft_status();
+    let leader = status.leader_member().filter(|_| !status.is_leader)?;
     let addr = manager.dialer().address_of(&leader.node_id).unwrap_or_else(|| leader.addr.clone());
     Some(Leader { id: leader.node_id.clone(), addr: addr.parse().ok()? })
 }
@@ -150,7 +150,7 @@ impl ProxiedConnection {
     pub(in crate::api) async fn proxy(mut self, daemon: &Weak<Daemon>) -> io::Result<()> {
         self.leader.write_all(&self.buffered).await?;
         drop(self.buffered);
-        let leads = async {
+        let leader_changed = async {
             while remote_leader(daemon).is_some_and(|leader| leader.id == self.leader_id) {
                 sleep(LEADER_CHECK_INTERVAL).await;
             }
@@ -158,9 +158,9 @@ impl ProxiedConnection {
         let (from_node, to_node) = split(self.node);
         let (from_leader, to_leader) = split(self.leader);
         tokio::select! {
-            ended = copy_one_way(from_node, to_leader) => ended,
-            ended = copy_one_way(from_leader, to_node) => ended,
-            () = leads => Ok(()),
+            result = copy_one_way(from_node, to_leader) => result,
+            result = copy_one_way(from_leader, to_node) => result,
+            () = leader_changed => Ok(()),
         }
     }
 }
@@ -179,8 +179,8 @@ async fn copy_one_way(
         if buffered.is_empty() {
             return Ok(());
         }
-        let taken = timeout(SPLICE_STALLS_MAX, to.write(buffered)).await??;
-        from.consume(taken);
+        let written = timeout(SPLICE_STALLS_MAX, to.write(buffered)).await??;
+        from.consume(written);
         timeout(SPLICE_STALLS_MAX, to.flush()).await??;
     }
 }
@@ -197,13 +197,13 @@ impl AsyncRead for RecordingWire {
         } else {
             std::task::ready!(Pin::new(&mut self.wire).poll_read(context, buffer))?;
         }
-        let read = buffer.filled().get(before..).unwrap_or_default();
+        let new_bytes = buffer.filled().get(before..).unwrap_or_default();
         if let Some(buffered) = &mut self.buffered {
-            buffered.extend_from_slice(read);
+            buffered.extend_from_slice(new_bytes);
         }
-        if let Some(left) = self.bytes_left {
-            let left = left.checked_sub(read.len()).ok_or(io::ErrorKind::QuotaExceeded)?;
-            self.bytes_left = Some(left);
+        if let Some(remaining) = self.bytes_left {
+            let remaining = remaining.checked_sub(new_bytes.len()).ok_or(io::ErrorKind::QuotaExceeded)?;
+            self.bytes_left = Some(remaining);
         }
         Poll::Ready(Ok(()))
     }
@@ -250,31 +250,31 @@ mod tests {
         let from = IpAddr::from([10, 0, 0, 7]);
         let (mut follower, leader) = tokio::io::duplex(64);
         follower.write_all(&[&forward_header(from)[..], b"TLS"].concat()).await.unwrap();
-        let mut begun = NewConnection::read(Wire::Simulated(Box::new(leader))).await.unwrap();
-        assert!(matches!(begun.route, Route::Forwarded(source) if source.to_canonical() == from));
+        let mut connection = NewConnection::read(Wire::Simulated(Box::new(leader))).await.unwrap();
+        assert!(matches!(connection.route, Route::Forwarded(source) if source.to_canonical() == from));
         let mut rest = [0; 3];
-        begun.wire.read_exact(&mut rest).await.unwrap();
-        assert_eq!((&rest, begun.ahead), (b"TLS", None));
+        connection.wire.read_exact(&mut rest).await.unwrap();
+        assert_eq!((&rest, connection.ahead), (b"TLS", None));
     }
     #[tokio::test(start_paused = true)]
     async fn silent_or_stalled_peer_times_out() {
-        let (silent, _there) = tokio::io::duplex(8);
-        let (_unread, taker) = tokio::io::duplex(8);
-        let begun = Instant::now();
-        let ended = copy_one_way(silent, taker).await.unwrap_err();
-        assert_eq!(ended.kind(), io::ErrorKind::TimedOut);
-        assert_eq!(begun.elapsed(), Duration::from_millis(HANDSHAKE_MS_MAX));
+        let (silent, _peer) = tokio::io::duplex(8);
+        let (_unread, sink) = tokio::io::duplex(8);
+        let start = Instant::now();
+        let error = copy_one_way(silent, sink).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(start.elapsed(), Duration::from_millis(HANDSHAKE_MS_MAX));
 
-        let (says, mut there) = tokio::io::duplex(64);
-        let (mut reads, taker) = tokio::io::duplex(8);
-        there.write_all(&[7; 20]).await.unwrap();
-        let passing = tokio::spawn(copy_one_way(says, taker));
+        let (source, mut writer) = tokio::io::duplex(64);
+        let (mut reader, sink) = tokio::io::duplex(8);
+        writer.write_all(&[7; 20]).await.unwrap();
+        let copy_task = tokio::spawn(copy_one_way(source, sink));
         sleep(SPLICE_STALLS_MAX / 2).await;
-        reads.read_exact(&mut [0; 8]).await.unwrap();
+        reader.read_exact(&mut [0; 8]).await.unwrap();
         // The partial read resets the timeout.
-        let begun = Instant::now();
-        let ended = passing.await.unwrap().unwrap_err();
-        assert_eq!(ended.kind(), io::ErrorKind::TimedOut);
-        assert_eq!(begun.elapsed(), SPLICE_STALLS_MAX);
+        let start = Instant::now();
+        let error = copy_task.await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(start.elapsed(), SPLICE_STALLS_MAX);
     }
 }

@@ -20,8 +20,8 @@ use crate::node::Daemon;
 /// The maximum size of a log line, which matches the limit on Coffer's own nodes.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-fn message(word: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
-    match word {
+fn message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
+    match event {
         SubscriptionEvent::Close(number) => swarmkit::SubscriptionMessage {
             id: number.to_string(),
             close: true,
@@ -44,16 +44,16 @@ fn message(word: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
     }
 }
 
-fn line_from(said: swarmkit::LogMessage) -> Option<LogLine> {
-    let task = TaskId::parse(&said.context.as_ref()?.task_id).ok()?;
-    let stream = match said.stream() {
+fn line_from(message: swarmkit::LogMessage) -> Option<LogLine> {
+    let task = TaskId::parse(&message.context.as_ref()?.task_id).ok()?;
+    let stream = match message.stream() {
         LogStream::Stderr => TaskStream::Stderr,
         LogStream::Unknown | LogStream::Stdout => TaskStream::Stdout,
     };
     let now = clock::now().nanos();
     let at_nanos =
-        Some(nanos_of(said.timestamp)).filter(|at| (1..=now).contains(at)).unwrap_or(now);
-    let mut bytes = said.data;
+        Some(nanos_of(message.timestamp)).filter(|nanos| (1..=now).contains(nanos)).unwrap_or(now);
+    let mut bytes = message.data;
     bytes.truncate(LINE_BYTES_MAX);
     Some(LogLine { task, stream, at_nanos, bytes: bytes.into() })
 }
@@ -71,12 +71,12 @@ impl LogBroker for Daemon {
         if !self.manager()?.consensus().raft_status().is_leader {
             return Err(Status::unavailable("this manager is not the leader"));
         }
-        let listening = self.broker.listen(caller(&request)?);
-        let words = stream::unfold(listening, async |mut listening: LogListener| {
-            let word = listening.next().await?;
-            Some((Ok(message(word)), listening))
+        let listener = self.broker.listen(caller(&request)?);
+        let events = stream::unfold(listener, async |mut listener: LogListener| {
+            let event = listener.next().await?;
+            Some((Ok(message(event)), listener))
         });
-        Ok(Response::new(Box::pin(words)))
+        Ok(Response::new(Box::pin(events)))
     }
 
     async fn publish_logs(
@@ -84,20 +84,20 @@ impl LogBroker for Daemon {
         request: Request<Streaming<swarmkit::PublishLogsMessage>>,
     ) -> Result<Response<swarmkit::PublishLogsResponse>, Status> {
         let node = caller(&request)?;
-        let mut said = request.into_inner();
+        let mut messages = request.into_inner();
         let unknown = || Status::not_found("no such log subscription");
         let disconnected = || Status::cancelled("the log subscriber has disconnected");
-        let first = said.message().await?.ok_or_else(unknown)?;
+        let first = messages.message().await?.ok_or_else(unknown)?;
         let number = first.subscription_id.parse().map_err(|_| unknown())?;
-        let answering = self.broker.publisher(node, number).ok_or_else(unknown)?;
+        let publisher = self.broker.publisher(node, number).ok_or_else(unknown)?;
         let mut next = Some(first);
         while let Some(message) = next {
             for line in message.messages.into_iter().filter_map(line_from) {
-                answering.line(line).await.then_some(()).ok_or_else(disconnected)?;
+                publisher.line(line).await.then_some(()).ok_or_else(disconnected)?;
             }
-            next = said.message().await?;
+            next = messages.message().await?;
         }
-        answering.end().await;
+        publisher.end().await;
         Ok(Response::new(swarmkit::PublishLogsResponse {}))
     }
 }

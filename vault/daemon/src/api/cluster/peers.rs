@@ -31,11 +31,11 @@ impl Managers for Daemon {
     ) -> Result<Response<v1::AdmitResponse>, Status> {
         let (manager, view) = self.view().await?;
         let node = manager_record(claim_of(&request).as_ref(), &view.state)?;
-        let place = parse_place(request.get_ref())?;
-        let raft_id = require_admissible(&manager, &view, node, &place).await?;
+        let description = parse_place(request.get_ref())?;
+        let raft_id = require_admissible(&manager, &view, node, &description).await?;
         let key = parse_pin(&request.get_ref().peer_key)?;
-        if !place.is_recorded_in(node) {
-            manager.act(Action::Node(NodeAction::DescribeManager(node.id, place))).await?;
+        if !description.is_recorded_in(node) {
+            manager.act(Action::Node(NodeAction::DescribeManager(node.id, description))).await?;
         }
         let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
         manager.act(Action::Node(NodeAction::ChangeSeat(node.id, raft_id, admit))).await?;
@@ -44,7 +44,7 @@ impl Managers for Daemon {
         let keys = manager.keys().export();
         let view = manager.read().await?;
         let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
-        let locked = manager.lock_of(cluster.ok_or_else(being_demoted)?)?;
+        let lock = manager.lock_of(cluster.ok_or_else(being_demoted)?)?;
         tracing::info!(node = %node.id, "admitted a manager and sent it the keys");
         Ok(Response::new(v1::AdmitResponse {
             cluster_id: manager.membership().cluster.to_string(),
@@ -52,8 +52,8 @@ impl Managers for Daemon {
             recovery_epoch: manager.membership().recovery_epoch,
             membership: Some(members_to(&view.members())),
             keys: data_keys_to(&keys),
-            lock_version: locked.as_ref().map_or(0, |locked| locked.version),
-            unlock_key: locked.map_or_else(Vec::new, |locked| locked.key.expose().to_vec()),
+            lock_version: lock.as_ref().map_or(0, |lock| lock.version),
+            unlock_key: lock.map_or_else(Vec::new, |lock| lock.key.expose().to_vec()),
         }))
     }
 
@@ -70,9 +70,9 @@ impl Managers for Daemon {
             return Err(Status::permission_denied("this node's key is not recognized"));
         }
         let managers = state.managers().filter_map(|node| ListedManager::of(node));
-        let managers = managers.map(|one| listed_to(&one)).collect();
-        let own = rollovers::read(manager.locking().folder.as_ref());
-        let rollovers = own.iter().map(Rollover::encode).collect();
+        let managers = managers.map(|listed| listed_to(&listed)).collect();
+        let rollovers = rollovers::read(manager.locking().folder.as_ref());
+        let rollovers = rollovers.iter().map(Rollover::encode).collect();
         Ok(Response::new(v1::ListManagersResponse { rollovers, managers }))
     }
 
@@ -152,11 +152,11 @@ impl Managers for Daemon {
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (manager, view) = self.view().await?;
         let peer = member(&request, &manager, &view.state)?;
-        let asked = request.into_inner();
-        let service = ServiceId::parse(&asked.reference);
+        let request = request.into_inner();
+        let service = ServiceId::parse(&request.reference);
         let service = service.map_err(|_| Status::invalid_argument("invalid service ID"))?;
         let (lines, work) =
-            logs::from_this_manager(self.output(manager), service, logs::range_of(&asked));
+            logs::from_this_manager(self.output(manager), service, logs::range_of(&request));
         // Limit this work like any other caller's, because the other manager may be requesting the
         // logs for any tenant.
         self.spawn_for(Some(LimitKey::Node(peer)), work);
@@ -213,7 +213,7 @@ async fn require_admissible(
     manager: &Manager,
     view: &View,
     node: &Node,
-    place: &ManagerDescription,
+    description: &ManagerDescription,
 ) -> Result<u64, Status> {
     let raft_id =
         node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(being_demoted)?;
@@ -225,22 +225,22 @@ async fn require_admissible(
             node.id
         )));
     }
-    if place.level < view.state.level() {
+    if description.level < view.state.level() {
         return Err(Status::failed_precondition(format!(
             "this cluster is at feature level {}, but cofferd {} only supports level {}: join with a newer cofferd",
             view.state.level(),
-            place.engine_version,
-            place.level
+            description.engine_version,
+            description.level
         )));
     }
-    let other = view.state.manager_at(node.id, &place.addr);
+    let other = view.state.manager_at(node.id, &description.addr);
     if let Some(other) = other.and_then(|id| view.state.node(id))
         && other.seat.peer_key.is_some()
-        && manager.key_at(&place.addr).await.is_some_and(|key| other.seat.keys().contains(&key))
+        && manager.key_at(&description.addr).await.is_some_and(|key| other.seat.keys().contains(&key))
     {
         return Err(Status::failed_precondition(format!(
             "{} is the address of manager {}. Give each manager its own --advertise-addr",
-            place.addr, other.id
+            description.addr, other.id
         )));
     }
     Ok(raft_id)

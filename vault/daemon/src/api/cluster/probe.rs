@@ -28,14 +28,14 @@ impl Peers for Daemon {
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         let manager = self.manager()?;
         let request = request.into_inner();
-        let own = manager.membership();
-        if request.cluster_id != own.cluster.as_str() {
+        let local = manager.membership();
+        if request.cluster_id != local.cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         let view = manager.consensus().view();
         let members = request.members.iter().take(MANAGERS_LISTED_MAX);
         let members =
-            members.filter_map(|one| Some((NodeId::parse(&one.node_id).ok()?, one.raft_id)));
+            members.filter_map(|member| Some((NodeId::parse(&member.node_id).ok()?, member.raft_id)));
         let (removed, present): (Vec<_>, Vec<_>) =
             members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
         let is_admitted = |(id, raft_id): &(NodeId, u64)| {
@@ -46,7 +46,7 @@ impl Peers for Daemon {
         // If this manager is not a voter, it may have missed both the caller's new key and its new
         // address. Authenticate the caller by its key rollovers instead.
         let successor = || {
-            let is_voter = manager.consensus().raft_status().is_voter(own.raft_id);
+            let is_voter = manager.consensus().raft_status().is_voter(local.raft_id);
             let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;
             let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
             (!manager.dialer().is_reported_removed(raft_id)).then_some((id, raft_id))
@@ -75,11 +75,11 @@ impl Peers for Daemon {
         let deleted = removed.iter().filter(|(id, _)| view.state.node(*id).is_none());
         Ok(Response::new(v1::ProbeResponse {
             deleted: deleted.map(|(_, raft_id)| *raft_id).collect(),
-            node_id: own.node.to_string(),
+            node_id: local.node.to_string(),
             clock: clock::now().nanos(),
             is_key_old,
             addr: manager.probed_address(),
-            recovery_epoch: own.recovery_epoch,
+            recovery_epoch: local.recovery_epoch,
             has_leader: manager.consensus().raft_status().leader.is_some(),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),

@@ -10,15 +10,15 @@ use crate::metrics::cluster_health::ClusterHealth;
 
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
-    let ClusterHealth { view, standing, facts, .. } = ClusterHealth::of(manager);
+    let ClusterHealth { view, standing: raft_status, facts, .. } = ClusterHealth::of(manager);
     // Only the leader reports the members' progress. It includes itself, so that all managers show
     // the same table.
-    let followers = standing.members.iter().filter(|_| standing.is_leader);
-    let followers = followers.map(|one| v1::FollowerState {
-        node_id: one.node_id.clone(),
-        matched: one.matched,
-        silent_ms: one.silent_millis,
-        stuck_ms: one.stuck_millis,
+    let followers = raft_status.members.iter().filter(|_| raft_status.is_leader);
+    let followers = followers.map(|member| v1::FollowerState {
+        node_id: member.node_id.clone(),
+        matched: member.matched,
+        silent_ms: member.silent_millis,
+        stuck_ms: member.stuck_millis,
     });
     let warnings = own_warnings(&facts).into_iter().map(crate::api::operator::status::warning);
     let digests = manager.consensus().digests().latest().into_iter();
@@ -30,9 +30,9 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     v1::ReportResponse {
         has_conflict: facts.conflict_index.is_some(),
         digests: digests.collect(),
-        term: standing.term,
-        leader_id: standing.leader_member().map_or_else(String::new, |one| one.node_id.clone()),
-        last_index: standing.last_index,
+        term: raft_status.term,
+        leader_id: raft_status.leader_member().map_or_else(String::new, |member| member.node_id.clone()),
+        last_index: raft_status.last_index,
         followers: followers.collect(),
         warnings: warnings.collect(),
         lock_version: manager.locking().followed_version(),

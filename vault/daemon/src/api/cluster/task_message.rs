@@ -12,7 +12,7 @@ pub(in crate::api) fn wire_id(key: ValueKey) -> String {
 
 pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
     let status = swarmkit::TaskStatus { state: task.reached.number(), ..Default::default() };
-    let about = |facts: &Facts| swarmkit::Annotations {
+    let to_annotations = |facts: &Facts| swarmkit::Annotations {
         name: facts.service_name.clone(),
         labels: facts.labels.as_map().clone(),
     };
@@ -21,7 +21,7 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
         id: id.to_string(),
         service_id: facts.map_or_else(String::new, |facts| facts.service.to_string()),
         slot: facts.map_or(0, |facts| facts.slot),
-        service_annotations: facts.map(about),
+        service_annotations: facts.map(to_annotations),
         status: Some(status),
         desired_state: task.desired.number(),
         coffer_spec: task.spec.as_deref().map_or_else(Vec::new, task_bytes),

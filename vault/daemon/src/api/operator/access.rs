@@ -32,8 +32,8 @@ const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
 type Changed = Result<Response<v1::AccessChanged>, Status>;
 
 impl Daemon {
-    async fn change_access(&self, context: RequestContext, step: PolicyChange) -> Changed {
-        let index = self.manager()?.act_for(context, Action::Access(step)).await?.index;
+    async fn change_access(&self, context: RequestContext, change: PolicyChange) -> Changed {
+        let index = self.manager()?.act_for(context, Action::Access(change)).await?.index;
         Ok(Response::new(v1::AccessChanged { index }))
     }
 }
@@ -80,19 +80,19 @@ impl Access for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity();
-        let limits = manager.limits_left(&context, &rights).into_iter().map(|(what, left)| {
-            let Rate { burst, every_secs } = what.rate();
-            v1::RateLimit { operation: what.words().to_owned(), remaining: left, burst, every_secs }
+        let limits = manager.limits_left(&context, &rights).into_iter().map(|(operation, remaining)| {
+            let Rate { burst, every_secs } = operation.rate();
+            v1::RateLimit { operation: operation.words().to_owned(), remaining, burst, every_secs }
         });
         Ok(Response::new(v1::WhoAmIResponse {
-            identity: identity.map_or_else(String::new, |one| one.name.to_string()),
+            identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
             login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
             is_root: rights.is_root(),
-            is_suspended: identity.is_some_and(|one| one.is_suspended),
+            is_suspended: identity.is_some_and(|identity| identity.is_suspended),
             groups: rights.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
             bindings: rights.bindings().map(binding_to).collect(),
             session_until: rights.session().map_or(0, |session| nanos(session.until)),
-            identity_until: identity.map_or(0, |one| end_to(one.until)),
+            identity_until: identity.map_or(0, |identity| end_to(identity.until)),
             cluster_id: manager.membership().cluster.to_string(),
             limits: limits.collect(),
             now: nanos(manager.now()),
@@ -107,30 +107,30 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
-        let need = need_from(&verb, &kind, &name)?;
+        let required = need_from(&verb, &kind, &name)?;
         let policy = view.state.policy();
         let now = manager.now();
         let mut rights = manager.rights(&view.state, &context);
-        let own = rights.clone();
+        let caller_rights = rights.clone();
         if !subject.is_empty() {
-            own.require(&need_to_ask(&need)).or_status()?;
+            caller_rights.require(&need_to_ask(&required)).or_status()?;
             rights =
                 policy.rights_of_subject(policy.subject(&name_from(&subject)?).or_status()?, now);
         }
-        let allowed = rights.require(&need).is_ok();
-        let mut answer = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
+        let allowed = rights.require(&required).is_ok();
+        let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
-            answer.binding = match rights.binding_for(&need) {
+            response.binding = match rights.binding_for(&required) {
                 binding if subject.is_empty() => binding.map(binding_to),
-                binding => binding.map(|one| visible_binding(&own, one)),
+                binding => binding.map(|binding| visible_binding(&caller_rights, binding)),
             };
-            answer.services = own.services_changed_by(&view.state, &need);
+            response.services = caller_rights.services_changed_by(&view.state, &required);
         } else {
-            answer.roles = Role::with(need.verb, need.kind).map(|role| role.to_string()).collect();
-            let granters = policy.granters(&need, now, GRANTERS_SHOWN);
-            answer.granters = granters.iter().map(ToString::to_string).collect();
+            response.roles = Role::with(required.verb, required.kind).map(|role| role.to_string()).collect();
+            let granters = policy.granters(&required, now, GRANTERS_SHOWN);
+            response.granters = granters.iter().map(ToString::to_string).collect();
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn who(
@@ -139,16 +139,16 @@ impl Access for Daemon {
     ) -> Result<Response<v1::WhoResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::WhoRequest { verb, kind, name } = request.into_inner();
-        let need = need_from(&verb, &kind, &name)?;
-        rights.require(&need_to_ask(&need)).or_status()?;
-        let mut all =
-            view.state.policy().holders(&need, manager.now()).map(|one| v1::RightHolder {
-                subject: one.subject.to_string(),
-                binding: Some(visible_binding(&rights, &one.binding)),
-                by_use: one.is_by_use,
+        let required = need_from(&verb, &kind, &name)?;
+        rights.require(&need_to_ask(&required)).or_status()?;
+        let mut all_holders =
+            view.state.policy().holders(&required, manager.now()).map(|holder| v1::RightHolder {
+                subject: holder.subject.to_string(),
+                binding: Some(visible_binding(&rights, &holder.binding)),
+                by_use: holder.is_by_use,
             });
-        let holders = all.by_ref().take(HOLDERS_MAX).collect();
-        Ok(Response::new(v1::WhoResponse { holders, is_truncated: all.next().is_some() }))
+        let holders = all_holders.by_ref().take(HOLDERS_MAX).collect();
+        Ok(Response::new(v1::WhoResponse { holders, is_truncated: all_holders.next().is_some() }))
     }
 
     async fn list(
@@ -182,29 +182,29 @@ impl Access for Daemon {
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
         let binding = binding_from(binding)?;
         let state = &view.state;
-        let step = PolicyChange::Grant(binding.clone());
+        let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
-            state.judge(&rights, &Action::Access(step.clone()), manager.now()).or_status()?;
-            state.policy().after(&step, manager.now()).map(|_| state.index()).or_status()?
+            state.judge(&rights, &Action::Access(change.clone()), manager.now()).or_status()?;
+            state.policy().after(&change, manager.now()).map(|_| state.index()).or_status()?
         } else {
-            manager.act_for(context, Action::Access(step)).await?.index
+            manager.act_for(context, Action::Access(change)).await?.index
         };
-        let mut own = state.policy().bindings_of(binding.subject.as_str()).iter();
-        let replaced = own.find(|one| one.is(&binding) && manager.now() < one.until);
+        let mut bindings = state.policy().bindings_of(binding.subject.as_str()).iter();
+        let replaced = bindings.find(|existing| existing.is(&binding) && manager.now() < existing.until);
         // These counts need no filtering, because a caller who may grant the binding may also see
         // everything that it covers.
-        let mut answer = Response::new(v1::GrantResponse {
+        let mut response = Response::new(v1::GrantResponse {
             index,
-            replaced_until: replaced.map(|one| end_to(one.until)),
+            replaced_until: replaced.map(|binding| end_to(binding.until)),
             identities: count(state.policy().members(&binding.subject)),
             secrets: count_covered(&binding, Kind::Secret, state.secrets()),
             configs: count_covered(&binding, Kind::Config, state.configs()),
             services: count_covered(&binding, Kind::Service, state.services()),
         });
         if dry_run {
-            answer.extensions_mut().insert(convert::DryRun);
+            response.extensions_mut().insert(convert::DryRun);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Changed {
@@ -223,8 +223,8 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::InviteRequest { name, role, names, until, addr } = request.into_inner();
-        let is_bound = !role.is_empty() || !names.is_empty() || until != 0;
-        let grant = is_bound
+        let has_binding = !role.is_empty() || !names.is_empty() || until != 0;
+        let grant = has_binding
             .then(|| binding_from(Some(v1::Binding { subject: name.clone(), role, names, until })));
         let code = TokenSecret::new(entropy::random());
         let invite = Some(manager.code_digest(&code));
@@ -250,17 +250,17 @@ impl Access for Daemon {
             remove_token,
         } = request.into_inner();
         let unchanged = change_of(&name)?;
-        let said = |text: String| Some(text).filter(|text| !text.is_empty());
+        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         let change = IdentityChange {
             is_suspended: suspended,
             until: until.map(end_from),
-            add_login: said(add_user)
+            add_login: non_empty(add_user)
                 .map(|user| subjects::user_from(&view.state, &user))
                 .transpose()?,
-            remove_login: said(remove_login)
-                .map(|one| subjects::login_from(&view.state, &one))
+            remove_login: non_empty(remove_login)
+                .map(|login| subjects::login_from(&view.state, &login))
                 .transpose()?,
-            remove_token: said(remove_token)
+            remove_token: non_empty(remove_token)
                 .map(|id| subjects::token_from(&view.state, &unchanged.name, &id)),
             ..unchanged
         };
@@ -332,9 +332,9 @@ impl Access for Daemon {
     }
 }
 
-/// Returns the permission required to ask who else has `need`.
-fn need_to_ask(need: &RequiredRight) -> RequiredRight {
-    RequiredRight { verb: Verb::See, kind: Kind::Access, ..need.clone() }
+/// Returns the permission required to ask who else has `required`.
+fn need_to_ask(required: &RequiredRight) -> RequiredRight {
+    RequiredRight { verb: Verb::See, kind: Kind::Access, ..required.clone() }
 }
 
 /// Converts another subject's binding. If it covers more names than the caller may see, only the
@@ -362,10 +362,10 @@ fn login_of(state: &State, rights: &Rights, actor: &Actor) -> String {
 }
 
 fn count_covered<T: Named>(binding: &Binding, kind: Kind, table: &Table<T>) -> u64 {
-    let named = table.named_from(&Folded::of(binding.names.prefix()), None);
-    count(named.take_while(|(name, _)| binding.allows(Verb::See, kind, name.as_str())))
+    let candidates = table.named_from(&Folded::of(binding.names.prefix()), None);
+    count(candidates.take_while(|(name, _)| binding.allows(Verb::See, kind, name.as_str())))
 }
 
-fn count(all: impl Iterator) -> u64 {
-    u64::try_from(all.count()).unwrap_or(u64::MAX)
+fn count(items: impl Iterator) -> u64 {
+    u64::try_from(items.count()).unwrap_or(u64::MAX)
 }

@@ -41,8 +41,8 @@ impl AcmeKeys for Daemon {
         request: Request<v1::ListAcmeKeysRequest>,
     ) -> Result<Response<v1::ListAcmeKeysResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
-        let all = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
-        let visible = all.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
+        let keys = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
+        let visible = keys.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
         let now = self.manager()?.wall_time();
         let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
             id: key.id.to_string(),
@@ -52,7 +52,7 @@ impl AcmeKeys for Daemon {
             uses: key.uses,
             uses_max: key.spec.uses_max,
             expires_at: key.expiry_secs,
-            creator: key.creator.as_ref().map_or("root", |one| one.name.as_str()).to_owned(),
+            creator: key.creator.as_ref().map_or("root", |creator| creator.name.as_str()).to_owned(),
             status: view.state.acme_key_status(key, now).to_string(),
         });
         Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))

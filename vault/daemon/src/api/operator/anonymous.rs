@@ -30,14 +30,14 @@ impl Public for Daemon {
         let content = match request.get_ref().file() {
             v1::CaFile::Chain => authority.path(authority.signer()).into_bytes(),
             v1::CaFile::CrlDer => {
-                let all = manager.workload_crls().await?;
-                let active = all.iter().find(|(id, _)| *id == authority.active);
+                let crls = manager.workload_crls().await?;
+                let active = crls.iter().find(|(id, _)| *id == authority.active);
                 let replaced = || Status::unavailable("the CA was just replaced: try again");
                 active.ok_or_else(replaced)?.1.der.clone()
             }
             v1::CaFile::CrlPem => {
-                let all = manager.workload_crls().await?;
-                let mut lists: Vec<_> = all.iter().collect();
+                let crls = manager.workload_crls().await?;
+                let mut lists: Vec<_> = crls.iter().collect();
                 lists.sort_by_key(|(id, _)| *id != authority.active);
                 lists.iter().map(|(_, crl)| crl.pem.as_str()).collect::<String>().into_bytes()
             }

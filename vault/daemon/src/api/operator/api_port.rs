@@ -67,14 +67,14 @@ pub(super) async fn describe(
     let deadline = Instant::now() + APPLY_TIMEOUT;
     let is_behind = |listener: &v1::ApiListener| listener.revision < revision;
     let mut managers = listeners(manager).await;
-    while managers.iter().filter_map(|one| one.listener.as_ref()).any(is_behind)
+    while managers.iter().filter_map(|member| member.listener.as_ref()).any(is_behind)
         && Instant::now() < deadline
     {
         sleep(POLL_INTERVAL).await;
         managers = listeners(manager).await;
     }
-    for one in &mut managers {
-        one.listener.take_if(|listener| is_behind(listener));
+    for member in &mut managers {
+        member.listener.take_if(|listener| is_behind(listener));
     }
     let state = manager.read().await?.state;
     let api = state.cluster().map(|cluster| cluster.settings.api.clone()).unwrap_or_default();

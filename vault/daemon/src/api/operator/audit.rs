@@ -39,10 +39,10 @@ impl AuditService for Daemon {
         let reader = Reader::of(self, &request);
         let is_root = convert::is_owner(&request);
         let payer = convert::payer(&request);
-        let asked = request.into_inner();
-        let is_of_own_opens = asked.logs == [OPENS] && asked.node == nodes::SELF;
+        let request = request.into_inner();
+        let is_local_opens = request.logs == [OPENS] && request.node == nodes::SELF;
         // A worker has no role bindings to check.
-        let reader = if is_of_own_opens { reader.ok() } else { Some(reader?) };
+        let reader = if is_local_opens { reader.ok() } else { Some(reader?) };
         let audit =
             reader.as_ref().map_or_else(Audit::none, |reader| reader.manager.audit().clone());
         let files = Files { audit: audit.clone(), opens: self.opens()? };
@@ -51,15 +51,15 @@ impl AuditService for Daemon {
             .map_err(|error| Status::internal(error.to_string()))??;
         let nodes =
             Nodes { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
-        let query = Query::parse(asked, nodes).await?;
-        let (sender, waiting) = mpsc::channel(WAITING_MAX);
+        let query = Query::parse(request, nodes).await?;
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
         self.spawn_for(payer, query.answer(sender));
-        let answers = ReceiverStream::new(waiting);
+        let responses = ReceiverStream::new(receiver);
         Ok(Response::new(match reader {
             Some(reader) => {
-                reader.while_allowed(answers, |rights| rights.require_some(Verb::Read, Kind::Audit))
+                reader.while_allowed(responses, |rights| rights.require_some(Verb::Read, Kind::Audit))
             }
-            None => Box::pin(answers),
+            None => Box::pin(responses),
         }))
     }
 
@@ -70,14 +70,14 @@ impl AuditService for Daemon {
         let is_root = convert::is_owner(&request);
         let v1::VerifyAuditRequest { opens, checkpoints } = request.into_inner();
         if !opens {
-            let _place = super::audit_scan::permit(is_root)?;
+            let _permit = super::audit_scan::permit(is_root)?;
             return Ok(Response::new(verify::managers(&self.manager()?, &checkpoints).await?));
         }
         let directory = self.opens()?;
-        let verified = scan(is_root, move |is_wanted| secret_access::verify(&directory, is_wanted));
-        let mut answer = v1::VerifyAuditResponse::default();
+        let verified = scan(is_root, move |should_continue| secret_access::verify(&directory, should_continue));
+        let mut response = v1::VerifyAuditResponse::default();
         match verified.await? {
-            Ok((first, last)) => answer.logs.push(v1::VerifiedLog {
+            Ok((first, last)) => response.logs.push(v1::VerifiedLog {
                 hostname: coffer_os::hostname(),
                 log: OPENS.to_owned(),
                 first,
@@ -86,18 +86,18 @@ impl AuditService for Daemon {
                 is_intact: true,
                 node: String::new(),
             }),
-            Err(broken) => {
-                answer.problems.push(format!("the secret access log is damaged: {broken}"));
+            Err(error) => {
+                response.problems.push(format!("the secret access log is damaged: {error}"));
             }
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn checkpoint(
         &self,
         request: Request<v1::CheckpointRequest>,
     ) -> Result<Response<v1::CheckpointResponse>, Status> {
-        let _place = super::audit_scan::permit(convert::is_owner(&request))?;
+        let _permit = super::audit_scan::permit(convert::is_owner(&request))?;
         Ok(Response::new(verify::checkpoints(&self.manager()?).await?))
     }
 }

@@ -38,14 +38,14 @@ async fn scan_in<T: Send + 'static>(
     // This `Arc` is dropped when the call returns or is canceled, which lets the scan detect
     // cancellation.
     let caller = Arc::new(());
-    let waits = Arc::downgrade(&caller);
-    let reading = spawn_blocking(move || {
-        let _place = permit;
-        read(&|| waits.strong_count() > 0)
+    let weak_caller = Arc::downgrade(&caller);
+    let task = spawn_blocking(move || {
+        let _permit = permit;
+        read(&|| weak_caller.strong_count() > 0)
     });
-    let read = reading.await.map_err(|error| Status::internal(error.to_string()));
+    let result = task.await.map_err(|error| Status::internal(error.to_string()));
     drop(caller);
-    read
+    result
 }
 
 #[cfg(test)]
@@ -56,8 +56,8 @@ mod tests {
 
     use super::*;
 
-    fn read_until_unwanted(is_wanted: &dyn Fn() -> bool) {
-        while is_wanted() {
+    fn read_until_unwanted(should_continue: &dyn Fn() -> bool) {
+        while should_continue() {
             yield_now();
         }
     }
@@ -66,16 +66,16 @@ mod tests {
     #[tokio::test]
     async fn non_root_scans_are_exclusive_and_cancelable() {
         static PERMITS: Semaphore = Semaphore::const_new(1);
-        let (started, begun) = tokio::sync::oneshot::channel();
-        let endless = tokio::spawn(scan_in(&PERMITS, false, |is_wanted| {
-            started.send(()).unwrap();
-            read_until_unwanted(is_wanted);
+        let (started_tx, started_rx) = tokio::sync::oneshot::channel();
+        let endless_scan = tokio::spawn(scan_in(&PERMITS, false, |should_continue| {
+            started_tx.send(()).unwrap();
+            read_until_unwanted(should_continue);
         }));
-        begun.await.unwrap();
+        started_rx.await.unwrap();
         let refused = scan_in(&PERMITS, false, |_| ()).await;
         assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted);
-        assert!(scan_in(&PERMITS, true, |is_wanted| is_wanted()).await.unwrap());
-        endless.abort();
+        assert!(scan_in(&PERMITS, true, |should_continue| should_continue()).await.unwrap());
+        endless_scan.abort();
         // The permit is released once the scan stops.
         drop(PERMITS.acquire().await.unwrap());
         scan_in(&PERMITS, false, |_| ()).await.unwrap();

@@ -63,22 +63,22 @@ impl Backup for Daemon {
         let permit = permit(&ROOT_PERMITS)?;
         let manager = self.manager()?;
         let saved = backup::save(&manager, stale).await;
-        let (header, view, ring) = saved.map_err(|error| errors::of_save(&error))?;
-        let (sender, waiting) = mpsc::channel(PIECES_WAITING_MAX);
+        let (header, view, keyring) = saved.map_err(|error| errors::of_save(&error))?;
+        let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let first = v1::SaveBackupResponse { header: Some(to_message(&header)), data: Vec::new() };
         sender
             .try_send(Ok(first))
             .map_err(|_| Status::internal("the response stream is closed"))?;
         spawn_blocking(move || {
-            let _place = permit;
-            let out = BufWriter::with_capacity(BACKUP_PIECE_BYTES, ToPeer(sender.clone()));
-            if let Err(error) = backup::write(out, lock, header, &view, &ring) {
+            let _permit = permit;
+            let writer = BufWriter::with_capacity(BACKUP_PIECE_BYTES, ToPeer(sender.clone()));
+            if let Err(error) = backup::write(writer, lock, header, &view, &keyring) {
                 tracing::warn!(%error, "cannot finish writing a backup");
                 // The client may have disconnected.
                 sender.blocking_send(Err(Status::internal(error.to_string()))).ok();
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(waiting))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
     async fn inspect(
@@ -188,15 +188,15 @@ fn to_message(header: &Header) -> v1::BackupHeader {
     }
 }
 
-/// Runs `reading` on an uploaded backup, using the key in its first chunk. Returns the result and
+/// Runs `process` on an uploaded backup, using the key in its first chunk. Returns the result and
 /// the options from the request.
 async fn read<T: Send + 'static>(
     request: Request<Streaming<v1::BackupPiece>>,
-    reading: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
+    process: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
 ) -> Result<(T, RestoreOptions), Status> {
     let is_owner = convert::is_owner(&request);
-    let mut pieces = request.into_inner();
-    let first = next(&mut pieces).await?;
+    let mut chunks = request.into_inner();
+    let first = next(&mut chunks).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
     let v1::BackupPiece { identity, passphrase, advertise_addr, only, data } = first;
     let identity = Zeroizing::new(identity);
@@ -208,39 +208,39 @@ async fn read<T: Send + 'static>(
     let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
     drop((identity, passphrase));
     let permit = permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
-    let (sender, waiting) = mpsc::channel(PIECES_WAITING_MAX);
-    let file = FromPeer { waiting, piece: data, at: 0 };
-    let reading = spawn_blocking(move || {
-        let _place = permit;
-        reading(file, key)
+    let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
+    let file = FromPeer { waiting: receiver, piece: data, at: 0 };
+    let task = spawn_blocking(move || {
+        let _permit = permit;
+        process(file, key)
     });
-    let mut failed = None;
+    let mut upload_error = None;
     loop {
-        match next(&mut pieces).await {
+        match next(&mut chunks).await {
             // Drain the upload even if the file was rejected early, because the client only sees
             // the error afterward.
-            Ok(Some(piece)) => drop(sender.send(Ok(piece.data)).await),
+            Ok(Some(chunk)) => drop(sender.send(Ok(chunk.data)).await),
             Ok(None) => break,
             Err(status) => {
                 // Send an error, so that the reader does not mistake the failed upload for the end
                 // of the file.
                 sender.send(Err(io::ErrorKind::ConnectionAborted.into())).await.ok();
-                failed = Some(status);
+                upload_error = Some(status);
                 break;
             }
         }
     }
     drop(sender);
-    let read = reading.await.map_err(|error| Status::internal(error.to_string()))?;
-    match failed {
+    let result = task.await.map_err(|error| Status::internal(error.to_string()))?;
+    match upload_error {
         Some(status) => Err(status),
-        None => Ok((read?, RestoreOptions { advertise_addr, only })),
+        None => Ok((result?, RestoreOptions { advertise_addr, only })),
     }
 }
 
-async fn next(pieces: &mut Streaming<v1::BackupPiece>) -> Result<Option<v1::BackupPiece>, Status> {
-    let late = |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
-    timeout(PIECE_TIMEOUT, pieces.message()).await.map_err(late)?
+async fn next(chunks: &mut Streaming<v1::BackupPiece>) -> Result<Option<v1::BackupPiece>, Status> {
+    let timeout_error = |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
+    timeout(PIECE_TIMEOUT, chunks.message()).await.map_err(timeout_error)?
 }
 
 /// A writer that streams bytes to the client.
@@ -248,9 +248,9 @@ struct ToPeer(Pieces);
 
 impl Write for ToPeer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let piece = v1::SaveBackupResponse { header: None, data: bytes.to_vec() };
-        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        self.0.blocking_send(Ok(piece)).map_err(gone)?;
+        let chunk = v1::SaveBackupResponse { header: None, data: bytes.to_vec() };
+        let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+        self.0.blocking_send(Ok(chunk)).map_err(broken_pipe)?;
         Ok(bytes.len())
     }
 
@@ -267,16 +267,16 @@ struct FromPeer {
 }
 
 impl Read for FromPeer {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.at == self.piece.len() {
             match self.waiting.blocking_recv() {
                 None => return Ok(0),
-                Some(piece) => (self.piece, self.at) = (piece?, 0),
+                Some(chunk) => (self.piece, self.at) = (chunk?, 0),
             }
         }
         let rest = &self.piece[self.at..];
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let count = rest.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&rest[..count]);
         self.at += count;
         Ok(count)
     }

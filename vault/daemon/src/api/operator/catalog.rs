@@ -35,8 +35,8 @@ impl v1::catalog_server::Catalog for Daemon {
         let query = request.get_ref();
         let index_of = |state: &State, rights: &Rights| match &query.scope {
             Some(Scope::Service(name)) => {
-                let need = RequiredRight::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
-                rights.require(&need).or_status().map(|()| state.catalog_index())
+                let required = RequiredRight::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
+                rights.require(&required).or_status().map(|()| state.catalog_index())
             }
             Some(Scope::Node(_)) => index_for(Kind::Node)(state, rights),
             None => index_for(Kind::Service)(state, rights),
@@ -44,7 +44,7 @@ impl v1::catalog_server::Catalog for Daemon {
         let (_, view, rights) =
             self.blocking_view(&request, query.blocking, Topic::Catalog, index_of).await?;
         let (nodes, mut instances) = select(&view.state, &rights, query.scope.as_ref());
-        instances.retain(|one| !query.only_passing || one.health() == Health::Passing);
+        instances.retain(|instance| !query.only_passing || instance.health() == Health::Passing);
         listing::retain_tagged(&mut instances, &query.tags);
         if matches!(query.scope, Some(Scope::Service(_))) {
             listing::truncate(&mut instances);
@@ -82,8 +82,8 @@ fn select(
         Some(Scope::Service(name)) => (Vec::new(), state.instances(name)),
         Some(Scope::Node(name)) => {
             let node = name.parse().ok().map(CatalogNode::at).or_else(|| state.catalog_node(name));
-            let all = state.visible_instances(rights);
-            let instances: Vec<_> = all.filter(|one| Some(&one.node) == node.as_ref()).collect();
+            let visible = state.visible_instances(rights);
+            let instances: Vec<_> = visible.filter(|instance| Some(&instance.node) == node.as_ref()).collect();
             let node = node.filter(|node| node.id.is_some() || !instances.is_empty());
             (node.into_iter().collect(), instances)
         }

@@ -103,17 +103,17 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
     let Some(authority) = &state.workload().authority else {
         return v1::CertAuthorityStatus::default();
     };
-    let role = |ca: &Ca| match ca.id {
+    let state_of = |ca: &Ca| match ca.id {
         id if id == authority.active || id == authority.root().id => "active",
         _ if authority.is_next(ca) => "next",
         _ => "retired",
     };
-    let message = |ca: &Ca| v1::CaCert {
+    let to_message = |ca: &Ca| v1::CaCert {
         id: ca.id.to_string(),
         is_root: ca.is_root(),
         subject: ca.subject.clone(),
         expires_at: ca.expiry_secs,
-        state: role(ca).to_owned(),
+        state: state_of(ca).to_owned(),
         has_key: state.workload().keys.contains_key(&ca.id),
     };
     let phase = match authority.phase {
@@ -122,13 +122,13 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
         Phase::Reissuing => v1::CertRotationPhase::Reissuing,
     };
     let blockers = state.rotation_blockers(now.secs());
-    let visible = blockers.iter().filter(|one| rights.may(Verb::See, Kind::Cert, &one.scope));
+    let visible = blockers.iter().filter(|blocker| rights.may(Verb::See, Kind::Cert, &blocker.scope));
     v1::CertAuthorityStatus {
-        cas: authority.cas.iter().map(message).collect(),
+        cas: authority.cas.iter().map(to_message).collect(),
         phase: phase.into(),
-        waiting_for: visible.take(BLOCKERS_SHOWN).map(|one| one.text.clone()).collect(),
+        waiting_for: visible.take(BLOCKERS_SHOWN).map(|blocker| blocker.text.clone()).collect(),
         waiting_count: u64::try_from(blockers.len()).unwrap_or(u64::MAX),
         // The blockers that resolve themselves sort first.
-        needs_operator: blockers.first().is_some_and(|one| one.needs_operator),
+        needs_operator: blockers.first().is_some_and(|blocker| blocker.needs_operator),
     }
 }

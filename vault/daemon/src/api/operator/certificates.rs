@@ -59,14 +59,14 @@ impl Certificates for Daemon {
         let (manager, view) = self.view().await?;
         let issued = view.state.issued();
         let log = with_audit(&manager, issued, convert::is_owner(&request)).await?;
-        let (first, broken) = match log.verify() {
+        let (first, problem) = match log.verify() {
             Ok(first) => (first.unwrap_or(0), String::new()),
             Err(error) => (0, error.to_string()),
         };
         let count = issued.count();
         let head = issued.head().0.to_vec();
         let index = view.state.index();
-        Ok(Response::new(v1::VerifyCertificateLogResponse { first, count, head, broken, index }))
+        Ok(Response::new(v1::VerifyCertificateLogResponse { first, count, head, broken: problem, index }))
     }
 
     async fn crl(
@@ -111,9 +111,9 @@ async fn with_audit<'a>(
     is_owner: bool,
 ) -> Result<CertificateLog<'a>, Status> {
     let audit = manager.audit().clone();
-    let read = scan(is_owner, move |is_wanted| audit.issued(is_wanted)).await?;
-    let known = read.map_err(|error| Status::data_loss(error.to_string()))?;
-    Ok(CertificateLog::with_audit(issued, known))
+    let result = scan(is_owner, move |should_continue| audit.issued(should_continue)).await?;
+    let records = result.map_err(|error| Status::data_loss(error.to_string()))?;
+    Ok(CertificateLog::with_audit(issued, records))
 }
 
 fn of_crl(error: &CrlRefused) -> Status {

@@ -29,9 +29,9 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
         }
         let path = KeyPrefix::parse(key).or_status()?.path();
         let (manager, view, rights) = watch(self, &request, *blocking, Verb::Read, &path).await?;
-        let listed = view.state.list_keys(&rights, Verb::Read, &path, "").or_status()?;
+        let configs = view.state.list_keys(&rights, Verb::Read, &path, "").or_status()?;
         let entries =
-            listed.iter().map(|(_, one)| entry(&manager, one)).collect::<Result<_, _>>()?;
+            configs.iter().map(|(_, config)| entry(&manager, config)).collect::<Result<_, _>>()?;
         let index = view.state.prefix_index(&rights, &path);
         Ok(Response::new(v1::ConsulGetResponse { entries, index }))
     }
@@ -44,8 +44,8 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
         }
         let path = KeyPrefix::parse(prefix).or_status()?.path();
         let (_, view, rights) = watch(self, &request, *blocking, Verb::See, &path).await?;
-        let listed = view.state.list_keys(&rights, Verb::See, &path, separator).or_status()?;
-        let keys = listed.into_iter().map(|(key, _)| key.to_owned()).collect();
+        let configs = view.state.list_keys(&rights, Verb::See, &path, separator).or_status()?;
+        let keys = configs.into_iter().map(|(key, _)| key.to_owned()).collect();
         let index = view.state.prefix_index(&rights, &path);
         Ok(Response::new(v1::ConsulListResponse { keys, index }))
     }
@@ -91,7 +91,7 @@ async fn get_one(
     request: &Request<v1::ConsulGetRequest>,
 ) -> Reply<v1::ConsulGetResponse> {
     let name = parse_key(&request.get_ref().key).or_status()?;
-    let need = RequiredRight::new(Verb::Read, Kind::Config, name.shared());
+    let required = RequiredRight::new(Verb::Read, Kind::Config, name.shared());
     let path = name.folded();
     let audited = request_context(request, &[])?.audited;
     let index_in = |state: &State, rights: &Rights| -> Result<u64, Status> {
@@ -99,10 +99,10 @@ async fn get_one(
         // Record the config first, so that searching the audit log for its name also finds denied
         // reads.
         if let Some(audited) = &audited {
-            *audited.objects.lock() = Vec::from_iter(config.map(|one| one.id));
+            *audited.objects.lock() = Vec::from_iter(config.map(|config| config.id));
         }
-        rights.require(&need).or_status()?;
-        Ok(config.map_or_else(|| state.key_deletion_index().max(1), |one| one.meta.version_index))
+        rights.require(&required).or_status()?;
+        Ok(config.map_or_else(|| state.key_deletion_index().max(1), |config| config.meta.version_index))
     };
     let blocking = request.get_ref().blocking;
     let topic = Topic::Key(name.to_string());

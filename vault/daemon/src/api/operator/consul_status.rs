@@ -14,10 +14,10 @@ impl ConsulStatus for Daemon {
         let manager = self.manager()?;
         let raft = manager.consensus().raft_status();
         let id = manager.node_id();
-        let own = manager.consensus().with_state(|state| {
+        let local_node = manager.consensus().with_state(|state| {
             state.node(id).map(|node| (node.hostname.clone(), node.addr.clone()))
         });
-        let (hostname, addr) = own.unwrap_or_default();
+        let (hostname, addr) = local_node.unwrap_or_default();
         let voters = raft.members.iter().filter(|member| member.is_voter);
         Ok(Response::new(ConsulStatusResponse {
             node_id: id.to_string(),

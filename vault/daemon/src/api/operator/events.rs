@@ -38,8 +38,8 @@ impl EventsService for Daemon {
         let payer = payer(&request);
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
         let end = until.map(|until| Timestamp::from_nanos(until.try_into().unwrap_or(0)));
-        let rest = end.map(|end| clock::between(clock::now(), end));
-        let only_past = only_past || rest.is_some_and(|rest| rest.is_zero());
+        let remaining = end.map(|end| clock::between(clock::now(), end));
+        let only_past = only_past || remaining.is_some_and(|remaining| remaining.is_zero());
         let after = match after {
             Some(0) => events.oldest(),
             Some(index) => index,
@@ -47,23 +47,23 @@ impl EventsService for Daemon {
         };
         let first = events.since(EventCursor::after(after), WAITING_MAX).map_err(gone)?;
         let forgotten_until = events.forgotten_until();
-        let (sender, waiting) = mpsc::channel(WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
         let sending = send(events, reader.clone(), first, until, sender);
         self.spawn_for(payer, async move {
-            match rest.filter(|_| !only_past) {
+            match remaining.filter(|_| !only_past) {
                 // End the stream at the requested time, even if events are pending.
-                Some(rest) => drop(timeout(rest, sending).await),
+                Some(remaining) => drop(timeout(remaining, sending).await),
                 None => sending.await,
             }
         });
         // Every role can see secrets, so a caller without that permission can see no events at all.
-        let stream = reader.while_allowed(ReceiverStream::new(waiting), |rights| {
+        let stream = reader.while_allowed(ReceiverStream::new(receiver), |rights| {
             rights.require_some(Verb::See, Kind::Secret)
         });
-        let mut answer = Response::new(stream);
-        answer.metadata_mut().insert(FORGOTTEN_UNTIL, forgotten_until.nanos().into());
-        Ok(answer)
+        let mut response = Response::new(stream);
+        response.metadata_mut().insert(FORGOTTEN_UNTIL, forgotten_until.nanos().into());
+        Ok(response)
     }
 }
 
@@ -76,7 +76,7 @@ fn gone(error: EventsGone) -> Status {
 async fn send(
     events: Events,
     reader: Reader,
-    (mut batch, mut place): (Vec<Event>, EventCursor),
+    (mut batch, mut cursor): (Vec<Event>, EventCursor),
     until: Option<u64>,
     watcher: mpsc::Sender<Result<v1::Event, Status>>,
 ) {
@@ -85,20 +85,20 @@ async fn send(
         for event in batch {
             // Wait for room in the queue before checking permissions, because they may change
             // during the wait.
-            let Ok(room) = watcher.reserve().await else { return };
+            let Ok(permit) = watcher.reserve().await else { return };
             if reader.rights().sees(&event) {
-                room.send(Ok(message(event)));
+                permit.send(Ok(message(event)));
             }
         }
-        if until.is_some_and(|until| place.index >= until) {
+        if until.is_some_and(|until| cursor.index >= until) {
             return;
         }
         let next = tokio::select! {
-            next = applied.wait_for(|index| *index > place.index) => next.map(|index| *index),
+            next = applied.wait_for(|index| *index > cursor.index) => next.map(|index| *index),
             () = watcher.closed() => return,
         };
         let Ok(index) = next else { return };
-        (batch, place) = match events.since(place, WAITING_MAX) {
+        (batch, cursor) = match events.since(cursor, WAITING_MAX) {
             Ok(next) => next,
             Err(error) => {
                 // Report the error before closing the stream, unless the watcher has already
@@ -108,7 +108,7 @@ async fn send(
             }
         };
         if batch.is_empty() {
-            place = EventCursor::after(index);
+            cursor = EventCursor::after(index);
         }
     }
 }
@@ -119,9 +119,9 @@ fn message(event: Event) -> v1::Event {
         EventAction::Update => "update",
         EventAction::Remove => "remove",
     };
-    let both = |change: &Change| {
-        let Change { what, old, new } = change.clone();
-        [(format!("{what}.old"), old), (format!("{what}.new"), new)]
+    let to_pairs = |change: &Change| {
+        let Change { what: field, old, new } = change.clone();
+        [(format!("{field}.old"), old), (format!("{field}.new"), new)]
     };
     let changes = event.changes.iter().flat_map(|changes| changes.iter());
     v1::Event {
@@ -131,7 +131,7 @@ fn message(event: Event) -> v1::Event {
         action: action.to_owned(),
         id: event.id.to_string(),
         name: event.name.to_string(),
-        changes: changes.flat_map(both).collect(),
+        changes: changes.flat_map(to_pairs).collect(),
         is_by_root: event.is_by_root,
     }
 }

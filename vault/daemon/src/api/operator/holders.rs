@@ -25,16 +25,16 @@ pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 /// must be complete, because operators disable an old password once it has no holders left.
 pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value: &mut v1::Value) {
     let holdings = state.holdings(object);
-    let sees = |service: &str| rights.may(Verb::See, Kind::Service, service);
-    let mut counted: BTreeMap<(u32, &str), v1::Holder> = BTreeMap::new();
+    let can_see = |service: &str| rights.may(Verb::See, Kind::Service, service);
+    let mut holders: BTreeMap<(u32, &str), v1::Holder> = BTreeMap::new();
     for Holding { version, kind, service, .. } in &holdings {
-        let service = if sees(service) { service.as_str() } else { HIDDEN };
-        let new = || v1::Holder {
+        let service = if can_see(service) { service.as_str() } else { HIDDEN };
+        let new_holder = || v1::Holder {
             version: *version,
             service: service.to_owned(),
             ..v1::Holder::default()
         };
-        let holder = counted.entry((*version, service)).or_insert_with(new);
+        let holder = holders.entry((*version, service)).or_insert_with(new_holder);
         holder.is_volume |= *kind == HolderKind::Volume && service != HIDDEN;
         *match kind {
             HolderKind::Task | HolderKind::Volume => &mut holder.tasks,
@@ -42,30 +42,30 @@ pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value
             HolderKind::Unit => &mut holder.units,
         } += 1;
     }
-    let lagging = holdings.iter().filter_map(|one| lagging(state, one, sees(&one.service)));
+    let lagging = holdings.iter().filter_map(|holding| lagging(state, holding, can_see(&holding.service)));
     let failed = state.readers_of(object.id).filter_map(|service| {
         let name = service.spec.name.as_str();
         let reason = state.restart_failure(name)?;
-        let (name, reason) = if sees(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
+        let (name, reason) = if can_see(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
         let holder = format!("volume {name}");
         let reason = Lag::RestartFailed(reason).to_string();
         Some(v1::LaggingHolder { version: 0, holder, reason, has_failed: true })
     });
     value.lagging = failed.chain(lagging).take(HOLDERS_SHOWN_MAX).collect();
     let readers = state.readers_of(object.id).flat_map(|service| state.nodes_running(service));
-    let nodes = holdings.iter().map(|one| one.node).chain(readers).collect();
-    value.blind_spots = state.holder_blind_spots(nodes, |one| one.has(object.id));
-    if counted.len() > HOLDERS_SHOWN_MAX {
+    let nodes = holdings.iter().map(|holding| holding.node).chain(readers).collect();
+    value.blind_spots = state.holder_blind_spots(nodes, |usage| usage.has(object.id));
+    if holders.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
-    value.holders = counted.into_values().take(HOLDERS_SHOWN_MAX).collect();
+    value.holders = holders.into_values().take(HOLDERS_SHOWN_MAX).collect();
     value.canary = canary(state, rights, object);
 }
 
-fn lagging(state: &State, holding: &Holding, is_seen: bool) -> Option<v1::LaggingHolder> {
+fn lagging(state: &State, holding: &Holding, is_visible: bool) -> Option<v1::LaggingHolder> {
     let Holding { version, kind, name, node, lag, .. } = holding;
     let (holder, reason) = match lag.as_ref()? {
-        lag if is_seen => (format!("{kind} {name} on {}", state.node_name(*node)), lag.to_string()),
+        lag if is_visible => (format!("{kind} {name} on {}", state.node_name(*node)), lag.to_string()),
         _ => (format!("a {kind}"), "it belongs to a service that you may not see".to_owned()),
     };
     Some(v1::LaggingHolder { version: *version, holder, reason, has_failed: false })
@@ -75,8 +75,8 @@ fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Cana
     if let Some(version) = object.canary_version() {
         return Some(v1::Canary { version, state: "running".to_owned(), ..v1::Canary::default() });
     }
-    let last = state.canary_outcome(object.id)?;
-    let reason = match &last.result {
+    let outcome = state.canary_outcome(object.id)?;
+    let reason = match &outcome.result {
         // Only show the reason to callers who may read the service, because it may quote a command
         // or a health check's output.
         CanaryResult::Failed(failure)
@@ -88,9 +88,9 @@ fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Cana
         CanaryResult::Failed(_) => "it failed in a service that you may not read".to_owned(),
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
-    let state = last.result.word().to_owned();
-    let ended_at = nanos(last.ended_at);
-    Some(v1::Canary { version: last.version, state, reason, ended_at })
+    let state = outcome.result.word().to_owned();
+    let ended_at = nanos(outcome.ended_at);
+    Some(v1::Canary { version: outcome.version, state, reason, ended_at })
 }
 
 /// Lists held versions, omitting the names of objects that the caller may not see.
@@ -115,20 +115,20 @@ pub(super) fn held_versions(
 pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::VolumeStatus {
     let name = service.spec.name.as_str();
     let running = state.nodes_running(service);
-    let is_unserved = |node: &&_| !state.volume_report(**node).is_some_and(|one| one.serves_docker);
+    let is_unserved = |node: &&_| !state.volume_report(**node).is_some_and(|report| report.serves_docker);
     let unserved: BTreeSet<_> =
         running.iter().filter(is_unserved).map(|node| state.node_name(*node)).collect();
     let nodes = state.volume_uses(name).map(|(node, _)| node).chain(running).collect();
     let mut status = v1::VolumeStatus {
         consumers: Vec::new(),
-        blind_spots: state.holder_blind_spots(nodes, |one| one.volume == name),
+        blind_spots: state.holder_blind_spots(nodes, |usage| usage.volume == name),
         unserved_nodes: unserved.into_iter().collect(),
         restart_failure: state.restart_failure(name).unwrap_or_default(),
     };
     let mut versions = 0;
     let uses = state.volume_uses(name);
-    for (node, shown, consumer) in
-        uses.flat_map(|(node, one)| one.consumers.iter().map(move |its| (node, &one.shown, its)))
+    for (node, published, consumer) in
+        uses.flat_map(|(node, usage)| usage.consumers.iter().map(move |consumer| (node, &usage.shown, consumer)))
     {
         versions += consumer.held.len();
         if status.consumers.len() >= CONSUMERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
@@ -139,7 +139,7 @@ pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::V
         }
         let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
             consumer.held.iter().partition(|held| held.object == service.id.object());
-        let certificates = match certificates.iter().all(|held| shown.contains(held)) {
+        let certificates = match certificates.iter().all(|held| published.contains(held)) {
             _ if certificates.is_empty() => "",
             true => "current",
             false => "outdated",

@@ -74,18 +74,18 @@ impl v1::kv_server::Kv for Daemon {
             KvChange::Applied(changed) => changed,
             KvChange::Skipped(state) => {
                 let secret = state.secrets().by_name(&name.folded());
-                let found = secret.and_then(|one| describe(&manager, &state, one, one.current()));
-                return found.map(Response::new).ok_or_else(|| of_refusal(&missing(&name)));
+                let described = secret.and_then(|secret| describe(&manager, &state, secret, secret.current()));
+                return described.map(Response::new).ok_or_else(|| of_refusal(&missing(&name)));
             }
         };
         // The write has succeeded, even if its version can no longer be looked up.
         let id = changed.objects[0];
         let number = changed.numbers[0];
         let view = manager.consensus().read_as(Freshness::AtLeast(changed.index)).await.ok();
-        let found = view.and_then(|view| {
+        let described = view.and_then(|view| {
             describe(&manager, &view.state, view.state.secrets().get(id)?, number)
         });
-        let mut response = found.unwrap_or_default();
+        let mut response = described.unwrap_or_default();
         let fallback =
             || v1::KvVersion { number, created_at: nanos(manager.now()), ..Default::default() };
         response.version.get_or_insert_with(fallback).is_readable = true;
@@ -102,14 +102,14 @@ impl v1::kv_server::Kv for Daemon {
             v1::KvMark::Unspecified => return Err(RequestError::Missing { field: "mark" }.into()),
         };
         let name = kv::parse_path(&request.path).or_status()?;
-        let wanted = BTreeSet::from_iter(request.versions);
+        let requested = BTreeSet::from_iter(request.versions);
         let prepare = |state: &State, key: Key| {
             let Some(secret) = state.secrets().get(key.id) else { return Ok(None) };
-            let is_wanted = |number: &u32| {
-                wanted.contains(number) || wanted.is_empty() && *number == secret.current()
+            let is_requested = |number: &u32| {
+                requested.contains(number) || requested.is_empty() && *number == secret.current()
             };
             let numbers: Vec<_> =
-                secret.versions.iter().map(|one| one.number).filter(is_wanted).collect();
+                secret.versions.iter().map(|version| version.number).filter(is_requested).collect();
             Ok((!numbers.is_empty()).then_some(KvAction::Mark(key, mark, numbers)))
         };
         Ok(done(&self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?))
@@ -119,11 +119,11 @@ impl v1::kv_server::Kv for Daemon {
         let name = kv::parse_path(&request.get_ref().path).or_status()?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let secret = find(&view.state, &rights, Verb::See, &name).or_status()?;
-        let all = view.state.version_statuses(secret);
+        let statuses = view.state.version_statuses(secret);
         let now = manager.now().max(view.state.clock());
         let metadata = v1::KvMetadata {
-            oldest: all.first().map(|one| one.number).filter(|number| *number > 1).unwrap_or(0),
-            versions: all.into_iter().map(|status| version(status, now)).collect(),
+            oldest: statuses.first().map(|status| status.number).filter(|number| *number > 1).unwrap_or(0),
+            versions: statuses.into_iter().map(|status| version(status, now)).collect(),
             current: secret.current(),
             created_at: nanos(secret.meta.created_at),
             updated_at: nanos(secret.meta.updated_at),
@@ -144,17 +144,17 @@ impl v1::kv_server::Kv for Daemon {
         let name = kv::parse_path(&path).or_status()?;
         let rules = rules_change(settings)?;
         let labels =
-            labels.map(|one| Labels::parse(one.labels)).transpose().map_err(RequestError::from)?;
+            labels.map(|message| Labels::parse(message.labels)).transpose().map_err(RequestError::from)?;
         let prepare = |state: &State, key: Key| {
             let mut labels = labels.clone();
             if merge {
                 let secret =
                     state.secrets().get(key.id).ok_or_else(|| CallError::from(missing(&name)))?;
-                let mut all = secret.labels.as_map().clone();
-                all.extend(labels.unwrap_or_default().as_map().clone());
-                all.retain(|key, _| !label_rm.contains(key));
-                labels = Some(Labels::parse(all).map_err(CallError::from)?)
-                    .filter(|all| *all != secret.labels);
+                let mut merged = secret.labels.as_map().clone();
+                merged.extend(labels.unwrap_or_default().as_map().clone());
+                merged.retain(|key, _| !label_rm.contains(key));
+                labels = Some(Labels::parse(merged).map_err(CallError::from)?)
+                    .filter(|merged| *merged != secret.labels);
             }
             Ok(Some(KvAction::Configure(key, rules, labels)))
         };
@@ -201,10 +201,10 @@ async fn read(
         let value = manager.read_version(context.clone(), state, secret, number).await.map_err(
             |error| match error {
                 // The caller has since lost its right, which must not be reported as "not found".
-                CallError::Refused(Refusal::Access(hidden))
-                    if hidden.kind == RefusalKind::NotFound =>
+                CallError::Refused(Refusal::Access(refusal))
+                    if refusal.kind == RefusalKind::NotFound =>
                 {
-                    Refusal::from(RefusalKind::Denied.because(hidden.text)).into()
+                    Refusal::from(RefusalKind::Denied.because(refusal.text)).into()
                 }
                 other => other,
             },

@@ -40,12 +40,12 @@ pub(super) async fn list(
     class: Class,
     request: Request<v1::ListSecretsRequest>,
 ) -> Result<Response<v1::ListSecretsResponse>, Status> {
-    let viewing = daemon.view_for(&request);
+    let view_future = daemon.view_for(&request);
     let request = request.into_inner();
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
     let folder = parse_folder(&request)?;
-    let (manager, view, rights) = viewing.await?;
+    let (manager, view, rights) = view_future.await?;
     let listing = Listing {
         manager: &manager,
         state: &view.state,
@@ -94,13 +94,13 @@ impl Listing<'_> {
         let mut page = Page::of(limit);
         let mut scan = Scan::default();
         let now = self.manager.now();
-        let under = |prefix| self.rights.list_under(self.class, table, prefix, after.as_ref());
-        let mut ranges: Vec<_> = ranges.iter().map(under).collect();
+        let list_under = |prefix| self.rights.list_under(self.class, table, prefix, after.as_ref());
+        let mut ranges: Vec<_> = ranges.iter().map(list_under).collect();
         while let Some(object) = ranges.iter_mut().find_map(Iterator::next) {
             scan.visit(object).await;
-            let is_wanted = filters.admit_expiry(object, now)
+            let is_match = filters.admit_expiry(object, now)
                 && filters.admit(object.id, &object.name.folded(), &object.labels);
-            if is_wanted && !self.push(&mut page, object.name.as_str(), object).await? {
+            if is_match && !self.push(&mut page, object.name.as_str(), object).await? {
                 break;
             }
         }
@@ -118,11 +118,11 @@ impl Listing<'_> {
             let object = self.state.of_class(self.class).by_name(&Folded::of(&name));
             // A Consul key may have the name of a folder.
             let object = object.filter(|_| !key.ends_with('/'));
-            let fits = match object {
+            let was_added = match object {
                 Some(object) => self.push(&mut page, &key, object).await?,
                 None => page.push_taking(&key, v1::Value::default(), OBJECT_BYTES),
             };
-            if !fits {
+            if !was_added {
                 break;
             }
             folders.extend(object.is_none().then_some(name));
@@ -140,8 +140,8 @@ impl Listing<'_> {
         let mut value = convert::value(self.state, self.rights, self.class, object);
         let current = object.current_version();
         let now = self.manager.now();
-        value.is_unreadable = current.is_none_or(|one| !self.state.is_readable(object, one, now));
-        value.current_created_at = current.map_or(0, |one| convert::nanos(one.created_at));
+        value.is_unreadable = current.is_none_or(|version| !self.state.is_readable(object, version, now));
+        value.current_created_at = current.map_or(0, |version| convert::nanos(version.created_at));
         value.certificate_expires_at =
             self.manager.meters().stored_certificates.expires_at(self.class, object);
         if self.request.is_brief {

@@ -47,14 +47,14 @@ pub(super) fn address_of(context: &RequestContext) -> Result<IpAddr, Status> {
 
 /// Builds a challenge from the current time and an HMAC of that time and the key.
 pub(super) fn challenge(key: &KeyDigest, now_secs: u64) -> Vec<u8> {
-    let at = now_secs.to_be_bytes();
-    [&at, hmac::sign(&CHALLENGE_KEY, &[&at[..], key.bytes()].concat()).as_ref()].concat()
+    let timestamp = now_secs.to_be_bytes();
+    [&timestamp, hmac::sign(&CHALLENGE_KEY, &[&timestamp[..], key.bytes()].concat()).as_ref()].concat()
 }
 
 fn is_fresh(challenge: &[u8], key: &KeyDigest, now_secs: u64) -> bool {
-    challenge.split_first_chunk().is_some_and(|(at, tag)| {
-        now_secs.abs_diff(u64::from_be_bytes(*at)) <= CHALLENGE_SECS
-            && hmac::verify(&CHALLENGE_KEY, &[&at[..], key.bytes()].concat(), tag).is_ok()
+    challenge.split_first_chunk().is_some_and(|(timestamp, tag)| {
+        now_secs.abs_diff(u64::from_be_bytes(*timestamp)) <= CHALLENGE_SECS
+            && hmac::verify(&CHALLENGE_KEY, &[&timestamp[..], key.bytes()].concat(), tag).is_ok()
     })
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn log_in(
     rights.require_login().or_status()?;
     let port = manager.meters().clients.port();
     Ok(v1::LoginResponse {
-        identity: rights.identity().map_or_else(String::new, |one| one.name.to_string()),
+        identity: rights.identity().map_or_else(String::new, |identity| identity.name.to_string()),
         session_until: rights.session().map_or(0, |session| nanos(session.until)),
         docker_ca: client_ca(manager, &view.state),
         other_addrs: port
@@ -94,19 +94,19 @@ async fn create_session(
         return Ok(manager.log_in_by_token(context, key, from, &token).await?);
     }
     if !jwt.is_empty() {
-        let wanted = request.identity.as_deref().map(name_from).transpose()?;
+        let identity = request.identity.as_deref().map(name_from).transpose()?;
         let provider = request.provider.as_deref().map(issuer_name_from).transpose()?;
         let code = code.map(|code| manager.code_digest(&code));
         let id = ObjectId::from_entropy(entropy::random());
-        let request = JwtRequest { session: key, wanted: wanted.as_ref(), code, id };
-        let entering = manager.log_in_by_jwt(
+        let request = JwtRequest { session: key, wanted: identity.as_ref(), code, id };
+        let login_future = manager.log_in_by_jwt(
             context,
             &jwt,
             provider.as_ref(),
             &request,
             RateLimitKind::Logins,
         );
-        return Ok(Box::pin(entering).await?);
+        return Ok(Box::pin(login_future).await?);
     }
     if !is_fresh(&request.challenge, &key, manager.wall_time().secs()) {
         return Err(Status::permission_denied(
@@ -114,9 +114,9 @@ async fn create_session(
         ));
     }
     let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
-    let by = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
-    let by = by.map_err(|error| Status::permission_denied(error.to_string()))?;
-    Ok(manager.log_in(context, key, by, code.as_ref()).await?)
+    let signer = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
+    let signer = signer.map_err(|error| Status::permission_denied(error.to_string()))?;
+    Ok(manager.log_in(context, key, signer, code.as_ref()).await?)
 }
 
 fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {
@@ -126,18 +126,18 @@ fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {
 }
 
 /// Returns the address at which users reach this manager, unless the caller specified one.
-pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result<String, Status> {
-    if !asked.is_empty() {
-        let wrong = || Status::invalid_argument("expected the address as HOST:PORT");
-        return login::is_addr(&asked).then_some(asked).ok_or_else(wrong);
+pub(super) fn addr_of(manager: &Manager, state: &State, requested: String) -> Result<String, Status> {
+    if !requested.is_empty() {
+        let invalid_addr = || Status::invalid_argument("expected the address as HOST:PORT");
+        return login::is_addr(&requested).then_some(requested).ok_or_else(invalid_addr);
     }
     let port = manager.meters().clients.port().ok_or_else(|| {
         Status::failed_precondition(
             "logins from other machines are disabled on this manager. Turn the API port on, then try again: coffer cluster update --api-addr 0.0.0.0:2376",
         )
     })?;
-    let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
-    Ok(port.invitation_addr(own))
+    let node_addr = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
+    Ok(port.invitation_addr(node_addr))
 }
 
 /// Builds the login line to pass to `coffer login`.
@@ -158,10 +158,10 @@ mod tests {
     fn challenge_is_bound_to_its_key_and_expires() {
         let key = KeyDigest::from_bytes([1; 32]);
         let other = KeyDigest::from_bytes([2; 32]);
-        let made = challenge(&key, 1_000);
-        assert!(is_fresh(&made, &key, 1_120));
-        assert!(!is_fresh(&made, &key, 1_121) && !is_fresh(&made, &other, 1_000));
-        let later = [&2_000_u64.to_be_bytes(), &made[8..]].concat();
-        assert!(!is_fresh(&later, &key, 2_000) && !is_fresh(&made[..8], &key, 1_000));
+        let issued = challenge(&key, 1_000);
+        assert!(is_fresh(&issued, &key, 1_120));
+        assert!(!is_fresh(&issued, &key, 1_121) && !is_fresh(&issued, &other, 1_000));
+        let tampered = [&2_000_u64.to_be_bytes(), &issued[8..]].concat();
+        assert!(!is_fresh(&tampered, &key, 2_000) && !is_fresh(&issued[..8], &key, 1_000));
     }
 }

@@ -40,9 +40,9 @@ const MISSING_NODES: &str = "logs from these nodes are missing because they are 
 pub(in crate::api) type Chunks = ReceiverStream<Result<LogsChunk, Status>>;
 type Sender = mpsc::Sender<Result<LogsChunk, Status>>;
 
-pub(in crate::api) fn range_of(asked: &LogsRequest) -> Range {
-    let since = u64::try_from(asked.since).unwrap_or(0);
-    Range { tail: asked.tail, since, follow: asked.follow }
+pub(in crate::api) fn range_of(request: &LogsRequest) -> Range {
+    let since = u64::try_from(request.since).unwrap_or(0);
+    Range { tail: request.tail, since, follow: request.follow }
 }
 
 /// Returns a stream of output from all nodes, and the future that feeds it.
@@ -51,7 +51,7 @@ pub(in crate::api) fn from_all_nodes(
     service: ServiceId,
     range: Range,
 ) -> (Chunks, impl Future<Output = ()>) {
-    let (chunks, waiting) = mpsc::channel(LINES_WAITING_MAX);
+    let (chunks, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let work = async move {
         let view = output.manager.consensus().view();
         let leader = output.manager.consensus().raft_status().leader;
@@ -70,12 +70,12 @@ pub(in crate::api) fn from_all_nodes(
             missing = &mut local => missing,
             () = chunks.closed() => return,
         };
-        while let Some(more) = sources.join_next().await {
-            missing.extend(more.unwrap_or_default());
+        while let Some(result) = sources.join_next().await {
+            missing.extend(result.unwrap_or_default());
         }
         report_missing(missing, &chunks).await;
     };
-    (ReceiverStream::new(waiting), work)
+    (ReceiverStream::new(receiver), work)
 }
 
 /// Returns a stream of output from this node and its connected workers, and the future that feeds
@@ -85,7 +85,7 @@ pub(in crate::api) fn from_this_manager(
     service: ServiceId,
     range: Range,
 ) -> (Chunks, impl Future<Output = ()>) {
-    let (chunks, waiting) = mpsc::channel(LINES_WAITING_MAX);
+    let (chunks, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let work = async move {
         let local = stream_local(output, service, range, chunks.clone());
         tokio::select! {
@@ -93,7 +93,7 @@ pub(in crate::api) fn from_this_manager(
             () = chunks.closed() => {}
         }
     };
-    (ReceiverStream::new(waiting), work)
+    (ReceiverStream::new(receiver), work)
 }
 
 /// Ends the stream with an error if any nodes are missing, so that partial output does not look
@@ -112,18 +112,18 @@ async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
 /// leadership can move.
 fn managers_to_query(
     state: &State,
-    own: NodeId,
+    local_id: NodeId,
     leader: Option<u64>,
     service: ServiceId,
     follow: bool,
 ) -> Vec<Arc<Node>> {
-    let at: BTreeSet<_> = state.tasks().of_service(service).map(|task| task.node).collect();
+    let task_nodes: BTreeSet<_> = state.tasks().of_service(service).map(|task| task.node).collect();
     let is_worker = |id: &NodeId| state.node(*id).is_some_and(|node| node.role == Role::Worker);
-    let has_workers = at.iter().any(is_worker);
+    let has_workers = task_nodes.iter().any(is_worker);
     let is_needed = |node: &&Arc<Node>| {
-        follow || at.contains(&node.id) || has_workers && leader.is_some() && leader == node.raft_id
+        follow || task_nodes.contains(&node.id) || has_workers && leader.is_some() && leader == node.raft_id
     };
-    state.managers().filter(|node| node.id != own).filter(is_needed).cloned().collect()
+    state.managers().filter(|node| node.id != local_id).filter(is_needed).cloned().collect()
 }
 
 /// Streams the logs from another manager. Returns the nodes whose logs are missing.
@@ -135,28 +135,28 @@ async fn stream_remote(
     chunks: Sender,
 ) -> Vec<String> {
     loop {
-        let asked = LogsRequest {
+        let request = LogsRequest {
             reference: service.to_string(),
             follow: range.follow,
             tail: range.tail,
             since: i64::try_from(range.since).unwrap_or(i64::MAX),
         };
-        let asking = peers::logs(manager.dialer(), node.id.as_str(), asked);
-        let answered = timeout(WORKER_CALL_MAX, asking).await;
-        let answered =
-            answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
-        let failed = match answered {
+        let call = peers::logs(manager.dialer(), node.id.as_str(), request);
+        let response = timeout(WORKER_CALL_MAX, call).await;
+        let response =
+            response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
+        let error = match response {
             Ok(stream) => relay(stream, &mut range, &chunks).await.err(),
             Err(status) => Some(status),
         };
         let view = manager.consensus().view();
-        let is_there = view.state.services().get(service.object()).is_some();
+        let service_exists = view.state.services().get(service.object()).is_some();
         drop(view);
-        if chunks.is_closed() || range.follow && !is_there {
+        if chunks.is_closed() || range.follow && !service_exists {
             return Vec::new();
         }
         if !range.follow {
-            let missing = failed.map(|status| match status.message().strip_prefix(MISSING_NODES) {
+            let missing = error.map(|status| match status.message().strip_prefix(MISSING_NODES) {
                 Some(workers) => workers.to_owned(),
                 None => format!("{} ({})", node.hostname, status.message()),
             });
@@ -176,8 +176,8 @@ async fn relay(
     chunks: &Sender,
 ) -> Result<(), Status> {
     while let Some(chunk) = stream.message().await? {
-        let at = u64::try_from(chunk.at).unwrap_or(0);
-        (range.tail, range.since) = (None, range.since.max(at.saturating_add(1)));
+        let timestamp = u64::try_from(chunk.at).unwrap_or(0);
+        (range.tail, range.since) = (None, range.since.max(timestamp.saturating_add(1)));
         if chunks.send(Ok(chunk)).await.is_err() {
             break;
         }
@@ -191,19 +191,19 @@ async fn stream_local(
     range: Range,
     chunks: Sender,
 ) -> BTreeSet<String> {
-    let OutputSources { manager, own, broker } = &output;
-    let (lines, waiting) = mpsc::channel(LINES_WAITING_MAX);
+    let OutputSources { manager, own: local, broker } = &output;
+    let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let tasks = || {
         let view = manager.consensus().view();
         let tasks = view.state.tasks().of_service(service);
-        let own = tasks.filter(|task| task.node == manager.node_id()).map(|task| task.id);
-        let goes_on = view.state.services().get(service.object()).is_some();
-        TaskSelection { tasks: own.collect(), has_more: goes_on }
+        let local_tasks = tasks.filter(|task| task.node == manager.node_id()).map(|task| task.id);
+        let has_more = view.state.services().get(service.object()).is_some();
+        TaskSelection { tasks: local_tasks.collect(), has_more }
     };
-    let telling = own.stream_lines(range, tasks, lines);
-    let passing = forward_lines(manager, waiting, &chunks);
-    let asking = workers(manager, broker, service, range, &chunks);
-    tokio::join!(telling, passing, asking).2
+    let local_lines = local.stream_lines(range, tasks, lines);
+    let forwarding = forward_lines(manager, receiver, &chunks);
+    let worker_lines = workers(manager, broker, service, range, &chunks);
+    tokio::join!(local_lines, forwarding, worker_lines).2
 }
 
 async fn forward_lines(manager: &Manager, mut lines: mpsc::Receiver<LogLine>, chunks: &Sender) {
@@ -250,50 +250,50 @@ async fn workers(
     chunks: &Sender,
 ) -> BTreeSet<String> {
     let mut views = manager.consensus().views();
-    let mut gathering = WorkerRequests::default();
-    let leads = manager.consensus().raft_status().is_leader;
-    let begun = clock::now().nanos();
+    let mut requests = WorkerRequests::default();
+    let is_leader = manager.consensus().raft_status().is_leader;
+    let started_at = clock::now().nanos();
     loop {
         let view = views.borrow_and_update().clone();
         if view.state.services().get(service.object()).is_none() {
             return BTreeSet::new();
         }
         let mut missing = BTreeSet::new();
-        for ((node, since), tasks) in gathering.unasked(&view.state, service) {
-            let again = since.or_else(|| (!leads).then_some(begun));
-            let asked_at = clock::now().nanos();
-            let range = again.map_or(range, |since| Range { tail: None, since, ..range });
-            let wish = LogQuery { tasks: tasks.clone(), range };
-            if let Some(answer) = broker.subscribe(node, wish) {
-                gathering.asked.extend(&tasks);
-                let listening = listen(Arc::clone(manager), answer, tasks, range, chunks.clone());
-                gathering.answers.spawn(listening);
-            } else if let Some(node) = view.state.node(node).filter(|_| leads) {
+        for ((node, since), tasks) in requests.unasked(&view.state, service) {
+            let resume_from = since.or_else(|| (!is_leader).then_some(started_at));
+            let requested_at = clock::now().nanos();
+            let range = resume_from.map_or(range, |since| Range { tail: None, since, ..range });
+            let query = LogQuery { tasks: tasks.clone(), range };
+            if let Some(receiver) = broker.subscribe(node, query) {
+                requests.asked.extend(&tasks);
+                let listener = listen(Arc::clone(manager), receiver, tasks, range, chunks.clone());
+                requests.answers.spawn(listener);
+            } else if let Some(node) = view.state.node(node).filter(|_| is_leader) {
                 missing.insert(node.hostname.clone());
             } else {
                 // The worker is connected to another manager, which is relaying its output. If it
                 // connects here later, resume from this time.
-                gathering.since.extend(tasks.into_iter().map(|task| (task, asked_at)));
+                requests.since.extend(tasks.into_iter().map(|task| (task, requested_at)));
             }
         }
         if !range.follow {
-            while let Some(answered) = gathering.answers.join_next().await {
-                let missed = answered.ok().filter(|heard| !heard.is_whole);
-                let node = missed.and_then(|heard| view.state.tasks().get(*heard.tasks.first()?));
+            while let Some(joined) = requests.answers.join_next().await {
+                let incomplete = joined.ok().filter(|result| !result.is_whole);
+                let node = incomplete.and_then(|result| view.state.tasks().get(*result.tasks.first()?));
                 let node = node.and_then(|task| view.state.node(task.node));
                 missing.extend(node.map(|node| node.hostname.clone()));
             }
             return missing;
         }
-        let seen = view.state.workload_index();
+        let seen_index = view.state.workload_index();
         drop(view);
         sleep(SCAN_PAUSE).await;
         tokio::select! {
-            changed = views.wait_for(|view| view.state.workload_index() != seen) => {
+            changed = views.wait_for(|view| view.state.workload_index() != seen_index) => {
                 if changed.is_err() { return BTreeSet::new() }
             }
-            Some(ended) = gathering.answers.join_next() => {
-                gathering.ended(ended.ok(), &manager.consensus().view().state);
+            Some(joined) = requests.answers.join_next() => {
+                requests.ended(joined.ok(), &manager.consensus().view().state);
             }
             () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return BTreeSet::new(),
@@ -324,45 +324,45 @@ impl WorkerRequests {
         state: &State,
         service: ServiceId,
     ) -> BTreeMap<(NodeId, Option<u64>), Vec<TaskId>> {
-        let mut unasked: BTreeMap<_, Vec<TaskId>> = BTreeMap::new();
+        let mut pending: BTreeMap<_, Vec<TaskId>> = BTreeMap::new();
         for task in state.tasks().of_service(service) {
             let is_worker = state.node(task.node).is_some_and(|node| node.role == Role::Worker);
             if is_worker && !self.asked.contains(&task.id) {
                 let since = self.since.get(&task.id).copied();
-                unasked.entry((task.node, since)).or_default().push(task.id);
+                pending.entry((task.node, since)).or_default().push(task.id);
             }
         }
-        unasked
+        pending
     }
 
     /// Handles a finished request. If the node disconnected or did not know a task yet, the task is
     /// requested again.
-    fn ended(&mut self, heard: Option<WorkerResult>, state: &State) {
-        let is_over = |task: &&TaskId| {
+    fn ended(&mut self, result: Option<WorkerResult>, state: &State) {
+        let has_ended = |task: &&TaskId| {
             let task = state.tasks().get(**task);
             task.is_none_or(|task| task.status.state.has_ended())
         };
-        let is_whole = heard.as_ref().is_some_and(|heard| heard.is_whole);
-        let tasks = heard.iter().flat_map(|heard| &heard.tasks);
-        for task in tasks.filter(|task| !is_whole || !is_over(task)) {
+        let is_complete = result.as_ref().is_some_and(|result| result.is_whole);
+        let tasks = result.iter().flat_map(|result| &result.tasks);
+        for task in tasks.filter(|task| !is_complete || !has_ended(task)) {
             self.asked.remove(task);
-            let last = heard.as_ref().map_or(0, |heard| heard.last);
-            self.since.insert(*task, last.saturating_add(1));
+            let last_timestamp = result.as_ref().map_or(0, |result| result.last);
+            self.since.insert(*task, last_timestamp.saturating_add(1));
         }
     }
 }
 
 async fn listen(
     manager: Arc<Manager>,
-    mut answer: LogReceiver,
+    mut receiver: LogReceiver,
     tasks: Vec<TaskId>,
     range: Range,
     chunks: Sender,
 ) -> WorkerResult {
-    let mut last = range.since;
+    let mut last_timestamp = range.since;
     let until = Instant::now() + WORKER_LOGS_TIMEOUT;
     loop {
-        let next = answer.next();
+        let next = receiver.next();
         let deadline = until.min(Instant::now() + WORKER_CALL_MAX);
         let next = if range.follow { Ok(next.await) } else { timeout_at(deadline, next).await };
         let Ok(Some(line)) = next else {
@@ -370,11 +370,11 @@ async fn listen(
                 // Avoid a tight retry loop when the worker has no output.
                 sleep(RETRY_DELAY).await;
             }
-            return WorkerResult { tasks, last, is_whole: answer.is_complete() };
+            return WorkerResult { tasks, last: last_timestamp, is_whole: receiver.is_complete() };
         };
-        last = last.max(line.at_nanos);
+        last_timestamp = last_timestamp.max(line.at_nanos);
         if !send_line(&manager, line, &chunks).await {
-            return WorkerResult { tasks, last, is_whole: true };
+            return WorkerResult { tasks, last: last_timestamp, is_whole: true };
         }
     }
 }

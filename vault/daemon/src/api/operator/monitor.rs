@@ -57,8 +57,8 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
             ..Default::default()
         },
     };
-    let first = (reader, changes, Duration::ZERO);
-    Box::pin(stream::try_unfold(first, |(reader, mut changes, pause)| async move {
+    let initial = (reader, changes, Duration::ZERO);
+    Box::pin(stream::try_unfold(initial, |(reader, mut changes, pause)| async move {
         sleep(pause).await;
         let has_majority = has_majority(&reader.manager).await;
         let rights = reader.rights();
@@ -90,7 +90,7 @@ impl ChangeTracker {
         match events.since(self.cursor, EVENTS_MAX) {
             Ok((batch, cursor)) if batch.len() < EVENTS_MAX => {
                 let visible = batch.iter().filter(|event| rights.sees(event));
-                self.heartbeat.changed.extend(visible.map(|one| (one.kind.to_string(), one.index)));
+                self.heartbeat.changed.extend(visible.map(|event| (event.kind.to_string(), event.index)));
                 self.cursor = cursor;
             }
             Ok(_) | Err(_) => {
@@ -98,8 +98,8 @@ impl ChangeTracker {
                 self.cursor = EventCursor::after(self.heartbeat.complete_after);
             }
         }
-        let unnamed = if rights.is_root() { "root" } else { "" };
-        let identity = rights.identity().map_or(unnamed, |one| one.name.as_str()).to_owned();
+        let default_name = if rights.is_root() { "root" } else { "" };
+        let identity = rights.identity().map_or(default_name, |identity| identity.name.as_str()).to_owned();
         v1::MonitorHeartbeat { identity, ..self.heartbeat.clone() }
     }
 }

@@ -26,9 +26,9 @@ impl Nodes for Daemon {
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        let standing = manager.consensus().raft_status();
+        let raft_status = manager.consensus().raft_status();
         Ok(Response::new(v1::ListNodesResponse {
-            nodes: view.state.nodes().map(|node| convert::node(node, &standing)).collect(),
+            nodes: view.state.nodes().map(|node| convert::node(node, &raft_status)).collect(),
             self_id: manager.node_id().to_string(),
             index: view.state.index(),
         }))
@@ -44,14 +44,14 @@ impl Nodes for Daemon {
             reference = manager.node_id().to_string();
         }
         let node = find(&view, &reference)?;
-        let obstacle = manager.role_obstacle(node.id).await;
-        let role_obstacle = obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
-        let shown = convert::node(node, &manager.consensus().raft_status());
-        let answer = v1::InspectNodeResponse {
-            node: Some(v1::Node { role_obstacle, ..shown }),
+        let blocker = manager.role_obstacle(node.id).await;
+        let role_blocker = blocker.map(|blocker| blocker.to_string()).unwrap_or_default();
+        let message = convert::node(node, &manager.consensus().raft_status());
+        let response = v1::InspectNodeResponse {
+            node: Some(v1::Node { role_obstacle: role_blocker, ..message }),
             index: view.state.index(),
         };
-        Ok(convert::response_for_objects(answer, vec![node.id.object()]))
+        Ok(convert::response_for_objects(response, vec![node.id.object()]))
     }
 
     async fn update(
@@ -59,10 +59,10 @@ impl Nodes for Daemon {
         request: Request<v1::UpdateNodeRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
-        let wire = request.into_inner();
-        let role = wire.role.map(v1::NodeRole::try_from).transpose();
+        let request = request.into_inner();
+        let role = request.role.map(v1::NodeRole::try_from).transpose();
         let role = role.map_err(|_| Status::invalid_argument("unknown role"))?;
-        let availability = wire.availability.map(v1::Availability::try_from).transpose();
+        let availability = request.availability.map(v1::Availability::try_from).transpose();
         let availability =
             availability.map_err(|_| Status::invalid_argument("unknown availability"))?;
         let change = NodeChange {
@@ -71,11 +71,11 @@ impl Nodes for Daemon {
                 v1::NodeRole::Manager => Role::Manager,
             }),
             availability: availability.map(self::availability),
-            label_add: wire.label_add,
-            label_rm: wire.label_rm,
-            expected: wire.expected,
+            label_add: request.label_add,
+            label_rm: request.label_rm,
+            expected: request.expected,
         };
-        let index = Box::pin(self.update_node(context, &wire.reference, change)).await?.index;
+        let index = Box::pin(self.update_node(context, &request.reference, change)).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
@@ -83,20 +83,20 @@ impl Nodes for Daemon {
         &self,
         request: Request<v1::ConfirmNodeRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let checked = convert::request_context(&request, &[]).and_then(|context| {
+        let parsed = convert::request_context(&request, &[]).and_then(|context| {
             let v1::ConfirmNodeRequest { reference, hostname, engine_labels } =
                 request.into_inner();
             let labels = Labels::parse(engine_labels)?;
             Ok((context, reference, ConfirmedAttributes { hostname, labels }))
         });
-        let (context, reference, known) = checked?;
-        if !is_one_word(&known.hostname) {
+        let (context, reference, attributes) = parsed?;
+        if !is_one_word(&attributes.hostname) {
             return Err(Status::invalid_argument("the host name to confirm is missing"));
         }
         let (manager, view) = self.view().await?;
         let id = find(&view, &reference)?.id;
         let index =
-            manager.act_for(context, Action::Node(NodeAction::Confirm(id, known))).await?.index;
+            manager.act_for(context, Action::Node(NodeAction::Confirm(id, attributes))).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
@@ -130,20 +130,20 @@ impl Nodes for Daemon {
         let reenrolled = manager.reenroll(context, &reference, ttl_secs).await;
         let Reenrolled { node, until_secs, token } =
             reenrolled.map_err(|error| tokens::of_token(&error))?;
-        let (_, own) = self.cluster().await?;
+        let (_, local) = self.cluster().await?;
         let rejoin_deadline = until_secs.saturating_mul(1_000_000_000);
         Ok(Response::new(v1::ReenrollNodeResponse {
             node_id: node.to_string(),
             rejoin_deadline: i64::try_from(rejoin_deadline).unwrap_or(i64::MAX),
             token: token.map_or_else(String::new, |token| token.to_string()),
-            advertise_addr: own.addr,
-            index: own.index,
+            advertise_addr: local.addr,
+            index: local.index,
         }))
     }
 }
 
-pub(in crate::api) fn availability(wire: v1::Availability) -> Availability {
-    match wire {
+pub(in crate::api) fn availability(availability: v1::Availability) -> Availability {
+    match availability {
         v1::Availability::Active => Availability::Active,
         v1::Availability::Pause => Availability::Pause,
         v1::Availability::Drain => Availability::Drain,

@@ -127,6 +127,6 @@ pub(super) fn effect_to(effect: Effect) -> v1::Effect {
     }
 }
 
-fn texts(all: &[impl ToString]) -> Vec<String> {
-    all.iter().map(ToString::to_string).collect()
+fn texts(items: &[impl ToString]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
 }

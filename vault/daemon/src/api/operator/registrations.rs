@@ -26,8 +26,8 @@ impl Registrations for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let (owner, agent) = caller(&context, &rights)?;
         let spec = instance::from_message(request.into_inner()).map_err(invalid)?;
-        let need = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
-        rights.require(&need).or_status()?;
+        let required = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
+        rights.require(&required).or_status()?;
         worker_address(spec.address.unwrap_or(agent), Some(agent)).ok_or_else(|| {
             Status::invalid_argument("invalid Address: use one that other machines can reach")
         })?;
@@ -49,13 +49,13 @@ impl Registrations for Daemon {
         let (owner, agent) = caller(&context, &rights)?;
         let v1::DeregisterRequest { id, node } = request.into_inner();
         let node = node.as_deref().map(str::parse::<IpAddr>).transpose().map_err(invalid)?;
-        let is_selected = |one: &Registration| match node {
-            Some(node) => one.agent == node && may(&rights, Verb::Remove, one),
-            None => one.agent == agent && one.owner == owner,
+        let is_selected = |registration: &Registration| match node {
+            Some(node) => registration.agent == node && may(&rights, Verb::Remove, registration),
+            None => registration.agent == agent && registration.owner == owner,
         };
-        let all = view.state.registrations().iter();
+        let registrations = view.state.registrations().iter();
         let serials: Vec<_> =
-            all.filter(|one| one.spec.id == id && is_selected(one)).map(|one| one.serial).collect();
+            registrations.filter(|registration| registration.spec.id == id && is_selected(registration)).map(|registration| registration.serial).collect();
         drop(view);
         // As in Consul, a program may repeat its own deregistration.
         if serials.is_empty() && node.is_some() {
@@ -78,11 +78,11 @@ impl Registrations for Daemon {
         let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
         let v1::UpdateCheckRequest { id, status } = request.into_inner();
         let status = instance::parse_status(&status).map_err(invalid)?;
-        let found = view.state.registrations().of_agent(owner.id, agent).find(|one| {
-            one.spec.check(&id).is_some_and(|check| check.probe.is_none())
-                && may(&rights, Verb::Register, one)
+        let registration = view.state.registrations().of_agent(owner.id, agent).find(|registration| {
+            registration.spec.check(&id).is_some_and(|check| check.probe.is_none())
+                && may(&rights, Verb::Register, registration)
         });
-        let serial = found.map(|one| one.serial).ok_or_else(|| {
+        let serial = registration.map(|registration| registration.serial).ok_or_else(|| {
             Status::not_found(format!(
                 "Unknown check ID: {} has no such TTL check at {agent}. Register the service again",
                 owner.name
@@ -99,16 +99,16 @@ impl Registrations for Daemon {
     ) -> Result<Response<v1::ListRegistrationsResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
         let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
-        let own = view.state.registrations().of_agent(owner.id, agent);
-        let visible = own.filter(|one| may(&rights, Verb::See, one));
-        let instances = visible.map(|one| instance::to_message(&one.spec)).collect();
+        let registrations = view.state.registrations().of_agent(owner.id, agent);
+        let visible = registrations.filter(|registration| may(&rights, Verb::See, registration));
+        let instances = visible.map(|registration| instance::to_message(&registration.spec)).collect();
         Ok(Response::new(v1::ListRegistrationsResponse { node: agent.to_string(), instances }))
     }
 }
 
 /// Returns the caller's identity, and the source address of its connection.
 fn caller(context: &RequestContext, rights: &Rights) -> Result<(Owner, IpAddr), Status> {
-    let owner = rights.identity().map(|one| Owner { id: one.id, name: one.name.clone() });
+    let owner = rights.identity().map(|identity| Owner { id: identity.id, name: identity.name.clone() });
     let address = context.actor.as_ref().and_then(|actor| Some(actor.address?.to_canonical()));
     owner.zip(address).ok_or_else(|| {
         Status::failed_precondition("instances belong to an identity and an address: use a token")

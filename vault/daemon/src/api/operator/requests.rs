@@ -40,18 +40,18 @@ impl Requests for Daemon {
                 "only an identity can request a role, and this caller has none. See: coffer whoami",
             )
         })?;
-        let wanted = RequestedGrant {
+        let grant = RequestedGrant {
             subject: identity.name.clone(),
             role: Role::parse(&role).map_err(invalid)?,
             names: Names::parse(&names).map_err(invalid)?,
             duration_secs,
             reason: Note::new(&reason),
         };
-        let approvers = view.state.policy().approvers(&wanted, manager.now(), APPROVERS_SHOWN);
+        let approvers = view.state.policy().approvers(&grant, manager.now(), APPROVERS_SHOWN);
         let id = ObjectId::from_entropy(entropy::random());
-        let made = propose(&manager, context, &view.state, RequestChange::Open(id, wanted)).await?;
+        let created = propose(&manager, context, &view.state, RequestChange::Open(id, grant)).await?;
         let approvers = approvers.iter().map(ToString::to_string).collect();
-        Ok(Response::new(v1::CreateAccessResponse { request: Some(made), approvers }))
+        Ok(Response::new(v1::CreateAccessResponse { request: Some(created), approvers }))
     }
 
     async fn list(
@@ -64,8 +64,8 @@ impl Requests for Daemon {
         let state = &view.state;
         let now = manager.now();
         let mut page = convert::Page::of(limit);
-        for one in state.policy().requests_for(&rights, after, now) {
-            if !page.push(one.id.as_str(), request_to(state, &rights, one, now)) {
+        for access_request in state.policy().requests_for(&rights, after, now) {
+            if !page.push(access_request.id.as_str(), request_to(state, &rights, access_request, now)) {
                 break;
             }
         }
@@ -95,9 +95,9 @@ impl Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
-        let by = manager.rights(&view.state, &context).identity().map(|one| one.name.clone());
-        let step = RequestChange::Close(id, Decision { verdict, by });
-        propose(&manager, context, &view.state, step).await.map(Response::new)
+        let decided_by = manager.rights(&view.state, &context).identity().map(|identity| identity.name.clone());
+        let change = RequestChange::Close(id, Decision { verdict, by: decided_by });
+        propose(&manager, context, &view.state, change).await.map(Response::new)
     }
 }
 
@@ -107,18 +107,18 @@ async fn propose(
     manager: &Manager,
     context: RequestContext,
     state: &State,
-    step: RequestChange,
+    change: RequestChange,
 ) -> Result<v1::AccessRequest, Status> {
-    let (RequestChange::Open(id, _) | RequestChange::Close(id, _)) = step;
-    let step = PolicyChange::Request(step);
+    let (RequestChange::Open(id, _) | RequestChange::Close(id, _)) = change;
+    let change = PolicyChange::Request(change);
     let rights = manager.rights(state, &context);
     let now = manager.now();
-    let action = Action::Access(step.clone());
+    let action = Action::Access(change.clone());
     state.judge(&rights, &action, now).or_status()?;
-    let next = state.policy().after(&step, now).or_status()?;
+    let new_policy = state.policy().after(&change, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;
     let request =
-        next.requests().find(|one| one.id == id).expect("the step created or closed this request");
+        new_policy.requests().find(|request| request.id == id).expect("the step created or closed this request");
     Ok(request_to(state, &rights, request, now))
 }
 
@@ -128,17 +128,17 @@ fn request_to(
     request: &AccessRequest,
     now: Timestamp,
 ) -> v1::AccessRequest {
-    let AccessRequest { id, wanted, until, decision, .. } = request;
-    let next = decision.is_none().then(|| state.policy().with_approved(wanted, now).ok()).flatten();
-    let effects = next.map(|next| state.effects(&next, [&wanted.subject], rights, now));
-    let closed_by = decision.as_ref().and_then(|one| one.by.as_ref());
+    let AccessRequest { id, wanted: grant, until, decision, .. } = request;
+    let new_policy = decision.is_none().then(|| state.policy().with_approved(grant, now).ok()).flatten();
+    let effects = new_policy.map(|new_policy| state.effects(&new_policy, [&grant.subject], rights, now));
+    let closed_by = decision.as_ref().and_then(|decision| decision.by.as_ref());
     v1::AccessRequest {
         id: id.to_string(),
-        binding: Some(binding_to(&wanted.binding(now))),
-        duration_secs: wanted.duration_secs,
-        reason: wanted.reason.as_str().to_owned(),
+        binding: Some(binding_to(&grant.binding(now))),
+        duration_secs: grant.duration_secs,
+        reason: grant.reason.as_str().to_owned(),
         until: nanos(*until),
-        status: decision.as_ref().map_or("open", |one| one.verdict.as_str()).to_owned(),
+        status: decision.as_ref().map_or("open", |decision| decision.verdict.as_str()).to_owned(),
         closed_by: closed_by.map(ToString::to_string).unwrap_or_default(),
         effects: effects.unwrap_or_default().listed.into_iter().map(effect_to).collect(),
     }

@@ -45,7 +45,7 @@ async fn watch(
     let (_, view, rights) = daemon.view_for(&request).await?;
     let reader = Reader::of(daemon, &request)?;
     let reference = request.into_inner().reference;
-    let found = rights.find_secret(&view.state, class, &reference).or_status()?;
+    let object = rights.find_secret(&view.state, class, &reference).or_status()?;
     let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, rights| {
         let object = rights.find_secret(&view.state, class, &reference).or_status()?;
         let mut message = rollout(&view.state, rights, class, object, manager.now());
@@ -53,7 +53,7 @@ async fn watch(
             manager.meters().stored_certificates.expires_at(class, object);
         Ok(message)
     });
-    Ok(convert::response_for_named_object(changes, found.id, found.name.as_str()))
+    Ok(convert::response_for_named_object(changes, object.id, object.name.as_str()))
 }
 
 fn rollout(
@@ -67,24 +67,24 @@ fn rollout(
     holders::describe(state, rights, object, &mut value);
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, rights, object);
-    let all = tally(groups.iter().map(|(_, group)| group), target);
-    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, one)| one.recipients.iter().map(urgency).max());
+    let total = tally(groups.iter().map(|(_, group)| group), target);
+    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.recipients.iter().map(urgency).max());
     let share = share(groups.iter().map(|(_, group)| group.recipients.len()).collect());
     let describe = |(name, mut group): (String, RecipientGroup)| {
         let tally = Some(tally([&group], target));
-        let is_seen = !name.is_empty();
+        let is_visible = !name.is_empty();
         keep_most_urgent(&mut group.recipients, share, urgency);
         let service = state.service_named(&name);
         v1::RolloutGroup {
-            is_volume: service.is_some_and(|one| one.spec.is_volume()),
-            is_removed: is_seen && service.is_none(),
-            recipients: group.recipients.iter().map(|one| recipient(state, one, is_seen)).collect(),
+            is_volume: service.is_some_and(|service| service.spec.is_volume()),
+            is_removed: is_visible && service.is_none(),
+            recipients: group.recipients.iter().map(|member| recipient(state, member, is_visible)).collect(),
             name,
             tally,
         }
     };
     let groups = groups.into_iter().map(describe).collect();
-    v1::Rollout { value: Some(value), target, tally: Some(all), groups }
+    v1::Rollout { value: Some(value), target, tally: Some(total), groups }
 }
 
 /// Merges the services that the caller may not see into one unnamed group. Leaving them out would
@@ -94,11 +94,11 @@ fn visible_groups(
     rights: &Rights,
     object: &Versioned,
 ) -> Vec<(String, RecipientGroup)> {
-    let all = state.recipients(object).into_iter();
+    let all_groups = state.recipients(object).into_iter();
     let (mut groups, hidden): (Vec<_>, Vec<_>) =
-        all.partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
-    let mut recipients: Vec<_> = hidden.into_iter().flat_map(|(_, one)| one.recipients).collect();
-    recipients.sort_by_key(|one| (!one.is_canary, one.held.first().copied(), one.kind));
+        all_groups.partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
+    let mut recipients: Vec<_> = hidden.into_iter().flat_map(|(_, group)| group.recipients).collect();
+    recipients.sort_by_key(|recipient| (!recipient.is_canary, recipient.held.first().copied(), recipient.kind));
     if !recipients.is_empty() {
         groups.push((String::new(), RecipientGroup { recipients, missing: 0 }));
     }
@@ -113,9 +113,9 @@ fn tally<'a>(
     for group in groups {
         sum.missing += group.missing;
         sum.total += group.missing;
-        for one in &group.recipients {
-            let has_target = one.held.first() == Some(&target);
-            let state = state_of(one);
+        for recipient in &group.recipients {
+            let has_target = recipient.held.first() == Some(&target);
+            let state = state_of(recipient);
             sum.total += 1;
             sum.reached += u64::from(has_target);
             sum.lagging += u64::from(state >= RecipientState::Delayed);
@@ -139,43 +139,43 @@ fn urgency(recipient: &Recipient) -> (bool, bool, RecipientState) {
 }
 
 /// Shortens a list without changing its order.
-fn keep_most_urgent<T, U: Ord>(all: &mut Vec<T>, limit: usize, urgency: impl Fn(&T) -> U) {
-    if all.len() > limit {
-        let mut ranked: Vec<_> = all.drain(..).enumerate().collect();
-        ranked.sort_by_cached_key(|(_, one)| Reverse(urgency(one)));
+fn keep_most_urgent<T, U: Ord>(entries: &mut Vec<T>, limit: usize, urgency: impl Fn(&T) -> U) {
+    if entries.len() > limit {
+        let mut ranked: Vec<_> = entries.drain(..).enumerate().collect();
+        ranked.sort_by_cached_key(|(_, entry)| Reverse(urgency(entry)));
         ranked.truncate(limit);
         ranked.sort_by_key(|(position, _)| *position);
-        all.extend(ranked.into_iter().map(|(_, one)| one));
+        entries.extend(ranked.into_iter().map(|(_, entry)| entry));
     }
 }
 
 /// Returns how many recipients each group may list, so that a large group cannot hide a small one.
 fn share(mut sizes: Vec<usize>) -> usize {
     sizes.sort_unstable();
-    let mut room = RECIPIENTS_MAX;
+    let mut remaining = RECIPIENTS_MAX;
     for (size, groups_left) in sizes.iter().zip((1..=sizes.len()).rev()) {
-        if *size > room / groups_left {
-            return room / groups_left;
+        if *size > remaining / groups_left {
+            return remaining / groups_left;
         }
-        room -= size;
+        remaining -= size;
     }
     RECIPIENTS_MAX
 }
 
-fn recipient(state: &State, one: &Recipient, is_seen: bool) -> v1::RolloutRecipient {
+fn recipient(state: &State, recipient: &Recipient, is_visible: bool) -> v1::RolloutRecipient {
     let names =
-        is_seen.then(|| (one.name.clone(), state.node_name(one.node), one.status.to_string()));
+        is_visible.then(|| (recipient.name.clone(), state.node_name(recipient.node), recipient.status.to_string()));
     let (name, node_hostname, reason) = names.unwrap_or_default();
     v1::RolloutRecipient {
-        kind: one.kind.to_string(),
+        kind: recipient.kind.to_string(),
         name,
         node_hostname,
         reason,
-        held: one.held.first().copied().unwrap_or(0),
-        wanted: one.wanted.unwrap_or(0),
-        also_held: one.held.iter().skip(1).copied().collect(),
-        is_canary: one.is_canary,
-        state: state_of(one).into(),
+        held: recipient.held.first().copied().unwrap_or(0),
+        wanted: recipient.wanted.unwrap_or(0),
+        also_held: recipient.held.iter().skip(1).copied().collect(),
+        is_canary: recipient.is_canary,
+        state: state_of(recipient).into(),
     }
 }
 
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn truncation_keeps_urgent_entries_in_order() {
-        let mut all = vec![1, 7, 0, 9, 2];
-        keep_most_urgent(&mut all, 3, |one| *one);
-        assert_eq!(all, [7, 9, 2]);
+        let mut entries = vec![1, 7, 0, 9, 2];
+        keep_most_urgent(&mut entries, 3, |n| *n);
+        assert_eq!(entries, [7, 9, 2]);
     }
 }

@@ -33,31 +33,31 @@ impl Roots for Daemon {
     ) -> Result<Response<v1::RotateRootResponse>, Status> {
         let context = convert::request_context(&request, &[]);
         // Take ownership of the key first, so that it is wiped on every path.
-        let wire = request.into_inner();
-        let key = String::from_utf8(wire.key).map_err(|error| {
+        let request = request.into_inner();
+        let key = String::from_utf8(request.key).map_err(|error| {
             drop(Zeroizing::new(error.into_bytes()));
             Status::invalid_argument("file contents must be in PEM format")
         });
         let key = Zeroizing::new(key?);
         let context = context?;
         let external =
-            parse_external_cas(&wire.external).map_err(|error| of_supplied_root(&error))?;
-        let brought = SuppliedRoot::parse(wire.certificate, key, !external.is_empty());
-        let wanted = RootRotationOptions {
-            brought: brought.map_err(|error| of_supplied_root(&error))?,
+            parse_external_cas(&request.external).map_err(|error| of_supplied_root(&error))?;
+        let supplied = SuppliedRoot::parse(request.certificate, key, !external.is_empty());
+        let options = RootRotationOptions {
+            brought: supplied.map_err(|error| of_supplied_root(&error))?,
             external,
-            lifetime_secs: wire.lifetime_secs,
-            is_for_all: wire.for_all,
-            is_compromised: wire.compromised,
+            lifetime_secs: request.lifetime_secs,
+            is_for_all: request.for_all,
+            is_compromised: request.compromised,
         };
         let manager = self.manager()?;
         let mut demoted = Vec::new();
-        if wanted.is_compromised {
-            manager.check_rotation(&wanted).await.map_err(|error| of_root(&error))?;
+        if options.is_compromised {
+            manager.check_rotation(&options).await.map_err(|error| of_root(&error))?;
             demoted = self.demote_silent_voters(&context).await?;
         }
-        let begun = manager.rotate_root(context, &wanted).await;
-        let rotation = begun.map_err(|error| of_root(&error))?;
+        let result = manager.rotate_root(context, &options).await;
+        let rotation = result.map_err(|error| of_root(&error))?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(v1::RotateRootResponse { rotation, index, demoted }))
     }
@@ -108,13 +108,13 @@ impl Roots for Daemon {
 fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, Status> {
     let cluster =
         state.cluster().ok_or_else(|| Status::failed_precondition("there is no cluster yet"))?;
-    let standing = manager.consensus().raft_status();
-    let leader = standing.leader_member().and_then(|one| NodeId::parse(&one.node_id).ok());
+    let raft_status = manager.consensus().raft_status();
+    let leader = raft_status.leader_member().and_then(|member| NodeId::parse(&member.node_id).ok());
     let outlook = state.root_outlook(leader, manager.now().secs());
     let change = cluster.roots.change.as_deref().zip(outlook);
     let rotation = change.map(|(change, outlook)| rotation(state, cluster, change, &outlook));
     let down_managers = state.managers().filter(|node| node.status != NodeStatus::Ready);
-    let backup = cluster.backups.completed.map_or(0, |made| made.at.nanos());
+    let backup = cluster.backups.completed.map_or(0, |backup| backup.at.nanos());
     Ok(v1::RootStatusResponse {
         certificate: cluster.root_certificate.clone(),
         rotation,
@@ -175,17 +175,17 @@ fn root_node(node: &Node) -> v1::RootNode {
 fn of_root(error: &RootError) -> Status {
     match error {
         RootError::Lifetime { .. } | RootError::Import(_) => {
-            let mut said = error.to_string();
+            let mut message = error.to_string();
             let mut cause = std::error::Error::source(error);
             while let Some(next) = cause {
                 // Skip duplicates, because a transparent error repeats its source's message.
-                let next_said = next.to_string();
-                if !said.ends_with(&next_said) {
-                    said = format!("{said}: {next_said}");
+                let cause_message = next.to_string();
+                if !message.ends_with(&cause_message) {
+                    message = format!("{message}: {cause_message}");
                 }
                 cause = next.source();
             }
-            Status::invalid_argument(said)
+            Status::invalid_argument(message)
         }
         RootError::External(error) => Status::failed_precondition(format!(
             "there must be at least one valid, reachable external CA corresponding to the CA certificate: {error}"

@@ -34,11 +34,11 @@ pub(super) fn change_response(changed: Changed) -> Response<v1::ChangeResponse> 
     convert::response_for_objects(v1::ChangeResponse { index }, objects)
 }
 
-fn bounded<T>(many: Vec<T>) -> Result<Vec<T>, RequestError> {
-    match many.len() {
+fn bounded<T>(values: Vec<T>) -> Result<Vec<T>, RequestError> {
+    match values.len() {
         0 => Err(RequestError::Missing { field: "values" }),
         count if count > BATCH_MAX => Err(RequestError::Batch { count }),
-        _ => Ok(many),
+        _ => Ok(values),
     }
 }
 
@@ -63,7 +63,7 @@ pub(in crate::api) async fn create_secrets(
     for value in &mut values {
         fetch_first(daemon, class, value).await?;
     }
-    let draft = |value: v1::NewValue| {
+    let parse_draft = |value: v1::NewValue| {
         let v1::NewValue { spec, value, version_limit, is_object, expiry } = value;
         // Wrap the value first, so that it is wiped on every path.
         let value = Plaintext::new(value);
@@ -85,7 +85,7 @@ pub(in crate::api) async fn create_secrets(
         })
     };
     let drafts: Result<Vec<_>, _> =
-        bounded(values).and_then(|values| values.into_iter().map(draft).collect());
+        bounded(values).and_then(|values| values.into_iter().map(parse_draft).collect());
     let (context, drafts) = context.and_then(|context| Ok((context, drafts?)))?;
     let manager = daemon.manager()?;
     let Changed { index, objects, .. } = manager.create_secrets(context, class, drafts).await?;
@@ -169,8 +169,8 @@ fn audit_requested<'a>(
 ) {
     let (Ok(manager), Some(audited)) = (daemon.manager(), &context.audited) else { return };
     *audited.objects.lock() = manager.consensus().with_state(|state| {
-        let found = references.filter_map(|one| Rights::root().find_secret(state, class, one).ok());
-        found.map(|object| object.id).collect()
+        let objects = references.filter_map(|reference| Rights::root().find_secret(state, class, reference).ok());
+        objects.map(|object| object.id).collect()
     });
 }
 
@@ -179,20 +179,20 @@ async fn read_secrets(
     request: Request<v1::ReadValuesRequest>,
 ) -> Result<Response<v1::ReadValuesResponse>, Status> {
     let context = request_context(&request, &[])?;
-    let references = request.get_ref().values.iter().map(|one| one.reference.as_str());
+    let references = request.get_ref().values.iter().map(|value| value.reference.as_str());
     audit_requested(daemon, &context, Class::Secret, references.take(READ_VALUES_MAX));
     if let Some(Denied(status)) = request.extensions().get() {
         return Err(status.clone());
     }
     let freshness = crate::api::read_consistency::of(&request);
-    let wanted =
-        bounded(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX).map(|one| {
-            let version = if one.version.is_empty() { "current" } else { &one.version };
-            Ok::<_, RequestError>((one.reference, VersionRef::parse(version)?))
+    let requested =
+        bounded(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX).map(|value| {
+            let version = if value.version.is_empty() { "current" } else { &value.version };
+            Ok::<_, RequestError>((value.reference, VersionRef::parse(version)?))
         });
-    let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
-    let (read, index) = daemon.manager()?.read_values(context, freshness, &wanted).await?;
-    let message = |ReadValue { secret, number, value }| v1::PlainValue {
+    let requested = requested.collect::<Result<Vec<_>, _>>()?;
+    let (values, index) = daemon.manager()?.read_values(context, freshness, &requested).await?;
+    let to_message = |ReadValue { secret, number, value }| v1::PlainValue {
         name: secret.name.to_string(),
         number,
         version_index: secret.meta.version_index,
@@ -200,7 +200,7 @@ async fn read_secrets(
         is_object: secret.version(number).is_some_and(|version| version.form.is_object()),
     };
     Ok(Response::new(v1::ReadValuesResponse {
-        values: read.into_iter().map(message).collect(),
+        values: values.into_iter().map(to_message).collect(),
         index,
     }))
 }
@@ -260,8 +260,8 @@ pub(in crate::api) async fn rotate_secrets(
     let context = request_context(&request, &request.get_ref().request_id);
     let v1::RotateSecretsRequest { versions, only_changed, .. } = request.get_ref();
     let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
-    let is_looked_at = *only_changed || versions.iter().any(has_driver);
-    let seen = if is_looked_at { Some(daemon.view_for(&request).await?) } else { None };
+    let needs_view = *only_changed || versions.iter().any(has_driver);
+    let snapshot = if needs_view { Some(daemon.view_for(&request).await?) } else { None };
     let v1::RotateSecretsRequest {
         mut versions,
         keep_pending,
@@ -276,34 +276,34 @@ pub(in crate::api) async fn rotate_secrets(
     if merge && !matches!(versions.as_slice(), [only] if only.is_object) {
         return Err(RequestError::Merge.into());
     }
-    if let Some((_, view, rights)) = &seen {
+    if let Some((_, view, rights)) = &snapshot {
         for version in versions.iter_mut().filter(|version| has_driver(version)) {
             fetch_next(daemon, &view.state, rights, version).await?;
         }
     }
-    let first = u8::try_from(canary).unwrap_or(u8::MAX);
-    let readers = if keep_pending || first > 0 { Readers::First(first) } else { Readers::All };
+    let canary_count = u8::try_from(canary).unwrap_or(u8::MAX);
+    let readers = if keep_pending || canary_count > 0 { Readers::First(canary_count) } else { Readers::All };
     let versions: Result<Vec<_>, _> =
-        versions.into_iter().map(|one| parse_version(class, one)).collect();
+        versions.into_iter().map(|version| parse_version(class, version)).collect();
     let label = (!label.is_empty()).then(|| VersionLabel::parse_custom(&label)).transpose();
     let (context, mut versions, label) =
         context.and_then(|context| Ok((context, versions?, label?)))?;
     let manager = daemon.manager()?;
-    let mut places: Vec<bool> = vec![true; versions.len()];
+    let mut is_stored: Vec<bool> = vec![true; versions.len()];
     let mut guess = None;
-    if let Some((_, view, rights)) = seen.filter(|_| only_changed) {
+    if let Some((_, view, rights)) = snapshot.filter(|_| only_changed) {
         guess = Some(manager.guess(&context, &rights)?);
         let mut compared = Vec::new();
-        for (is_new, version) in places.iter_mut().zip(&versions) {
+        for (is_new, version) in is_stored.iter_mut().zip(&versions) {
             let object = writable(&view.state, &rights, class, &version.reference)?;
             *is_new = is_change(&manager, class, object, version, merge)?;
             compared.push(object.id);
         }
-        let mut are_new = places.iter();
-        versions.retain(|_| are_new.next() != Some(&false));
+        let mut flags = is_stored.iter();
+        versions.retain(|_| flags.next() != Some(&false));
         if versions.is_empty() {
             guess.into_iter().for_each(GuessCharge::refund);
-            let numbers = vec![0; places.len()];
+            let numbers = vec![0; is_stored.len()];
             let index = view.state.index();
             let response = v1::RotateSecretsResponse { numbers, index, ..Default::default() };
             return Ok(convert::response_for_objects(response, compared));
@@ -316,21 +316,21 @@ pub(in crate::api) async fn rotate_secrets(
         None => manager.rotate_secrets(context, class, versions, readers, label).await?,
     };
     guess.into_iter().for_each(GuessCharge::refund);
-    Ok(rotate_response(&manager, changed, places))
+    Ok(rotate_response(&manager, changed, is_stored))
 }
 
-/// Builds the response to a rotation. `places` says which of the requested values were stored.
+/// Builds the response to a rotation. `is_stored` says which of the requested values were stored.
 fn rotate_response(
     manager: &Manager,
     changed: Changed,
-    places: Vec<bool>,
+    is_stored: Vec<bool>,
 ) -> Response<v1::RotateSecretsResponse> {
     let Changed { index, objects, numbers, .. } = changed;
     let replaces_dated =
         manager.consensus().with_state(|state| expiry::replaces_dated(state, &objects, &numbers));
-    let mut made = numbers.into_iter();
-    let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
-    let numbers = places.into_iter().map(number).collect();
+    let mut new_numbers = numbers.into_iter();
+    let number = |is_new| if is_new { new_numbers.next().unwrap_or(0) } else { 0 };
+    let numbers = is_stored.into_iter().map(number).collect();
     let untested = schedules::untested(manager, &objects);
     let response = v1::RotateSecretsResponse { numbers, index, replaces_dated, untested };
     convert::response_for_objects(response, objects)
@@ -357,15 +357,15 @@ pub(in crate::api) async fn activate_versions(
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
     let canary = u8::try_from(request.get_ref().canary).unwrap_or(u8::MAX);
-    let target = |one: v1::ActivateSecret| {
-        let version = match one.version.as_str() {
+    let parse_target = |value: v1::ActivateSecret| {
+        let version = match value.version.as_str() {
             "" => VersionRef::Label(VersionLabel::pending()),
             text => VersionRef::parse(text)?,
         };
-        Ok::<_, RequestError>((one.reference, version))
+        Ok::<_, RequestError>((value.reference, version))
     };
     let targets: Result<Vec<_>, _> = bounded(request.into_inner().values)
-        .and_then(|values| values.into_iter().map(target).collect());
+        .and_then(|values| values.into_iter().map(parse_target).collect());
     let (context, targets) = context.and_then(|context| Ok((context, targets?)))?;
     let manager = daemon.manager()?;
     Ok(change_response(manager.activate_versions(context, class, targets, canary).await?))
@@ -382,8 +382,8 @@ pub(in crate::api) async fn rollback_secrets(
     let manager = daemon.manager()?;
     let Changed { index, objects, rolled_back, .. } =
         manager.rollback_secrets(context, class, &references).await?;
-    let step = |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
-    let steps = rolled_back.into_iter().map(step).collect();
+    let to_step = |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
+    let steps = rolled_back.into_iter().map(to_step).collect();
     Ok(convert::response_for_objects(v1::RollbackSecretsResponse { index, steps }, objects))
 }
 
@@ -404,29 +404,29 @@ pub(in crate::api) async fn update_secret(
     request: Request<v1::UpdateSecretRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
-    let viewing = daemon.view_for(&request);
+    let view_future = daemon.view_for(&request);
     let v1::UpdateSecretRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
-    if let Some(same) = same {
+    if let Some(unchanged) = same {
         // Docker's clients send back the whole object, but may only change its labels.
-        let value = Plaintext::new(same.value);
-        let (manager, view, rights) = viewing.await?;
+        let value = Plaintext::new(unchanged.value);
+        let (manager, view, rights) = view_future.await?;
         let object = writable(&view.state, &rights, class, &reference)?;
         let guess =
             context.as_ref().ok().map(|context| manager.guess(context, &rights)).transpose()?;
-        let is_same = object.name.as_str() == same.name
+        let is_same = object.name.as_str() == unchanged.name
             && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
         if !is_same {
             return Err(RequestError::OnlyLabels.into());
         }
         guess.into_iter().for_each(GuessCharge::refund);
     }
-    let checked = context.and_then(|context| {
+    let parsed = context.and_then(|context| {
         let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
         let limit = (version_limit != 0).then(|| VersionLimit::parse(version_limit)).transpose()?;
         Ok((context, labels, limit))
     });
-    let (context, labels, limit) = checked?;
+    let (context, labels, limit) = parsed?;
     let manager = daemon.manager()?;
     let expected = Some(expected).filter(|index| *index != 0);
     let expiry = expiry::parse_change(class, expiry)?;

@@ -38,10 +38,10 @@ fn task_messages<'a>(
 ) -> Vec<coffer_proto::v1::Task> {
     let mut tasks: Vec<_> = tasks.collect();
     tasks.sort_by_key(|task| (task.service, task.slot, Reverse((task.created_index, task.id))));
-    let lists_held =
+    let includes_held =
         tasks.iter().map(|task| task.held.len()).sum::<usize>() <= holders::HELD_SHOWN_MAX;
     let describe = |task: &Arc<Task>| {
-        let held = if lists_held { &task.held[..] } else { &[] };
+        let held = if includes_held { &task.held[..] } else { &[] };
         let held = holders::held_versions(state, rights, held);
         coffer_proto::v1::Task { held, ..convert::task(state, rights, task) }
     };
@@ -75,7 +75,7 @@ impl Services for Daemon {
         let mut page = convert::Page::of(limit);
         let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
         let is_listed = |is_volume| request.with_volumes || is_volume == request.only_volumes;
-        for service in services.filter(|one| is_listed(one.spec.is_volume())) {
+        for service in services.filter(|service| is_listed(service.spec.is_volume())) {
             let message = specs::service(&view.state, &rights, service);
             if !page.push_taking(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
@@ -123,12 +123,12 @@ impl Services for Daemon {
             (None, None) => Box::new(view.state.tasks().iter()),
         };
         let tasks = tasks.filter(|task| node.is_none_or(|node| task.node == node));
-        let is_seen = |task: &&Arc<Task>| {
+        let is_visible = |task: &&Arc<Task>| {
             rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
         };
         Ok(Response::new(ListTasksResponse {
-            tasks: task_messages(&view.state, &rights, tasks.filter(is_seen)),
-            service_name: service.map_or_else(String::new, |one| one.spec.name.to_string()),
+            tasks: task_messages(&view.state, &rights, tasks.filter(is_visible)),
+            service_name: service.map_or_else(String::new, |service| service.spec.name.to_string()),
             index: view.state.index(),
         }))
     }
@@ -138,8 +138,8 @@ impl Services for Daemon {
         request: Request<InspectServiceRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
-        let found = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
-        let id = found.id.to_string();
+        let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
+        let id = service.id.to_string();
         let changes = Reader::of(self, &request)?.watch(Kind::Service, move |_, view, rights| {
             let state = &view.state;
             let service = rights.find_service(state, &id).or_status()?;
@@ -151,18 +151,18 @@ impl Services for Daemon {
                 volume,
             })
         });
-        Ok(convert::response_for_named_object(changes, found.id.object(), found.spec.name.as_str()))
+        Ok(convert::response_for_named_object(changes, service.id.object(), service.spec.name.as_str()))
     }
 
     async fn update_service(
         &self,
         request: Request<UpdateServiceRequest>,
     ) -> Result<Response<ChangeResponse>, Status> {
-        let checked = convert::request_context(&request, &[]).and_then(|context| {
+        let parsed = convert::request_context(&request, &[]).and_then(|context| {
             let UpdateServiceRequest { reference, spec, expected } = request.into_inner();
             Ok((context, reference, specs::spec_from(spec)?, expected))
         });
-        let (context, reference, spec, expected) = checked?;
+        let (context, reference, spec, expected) = parsed?;
         let manager = self.manager()?;
         let expected = Some(expected).filter(|index| *index != 0);
         let changed = manager.update_service(context, &reference, expected, spec).await;
@@ -209,14 +209,14 @@ impl Services for Daemon {
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
         let reader = Reader::of(self, &request)?;
-        let asked = request.get_ref();
-        let service = rights.find_service(&view.state, &asked.reference).or_status()?;
-        let need = RequiredRight::new(Verb::Read, Kind::Service, service.spec.name.as_str());
-        let need = RequiredRight { id: Some(service.id.object()), ..need };
-        let require = move |rights: &Rights| rights.require(&need);
+        let query = request.get_ref();
+        let service = rights.find_service(&view.state, &query.reference).or_status()?;
+        let required = RequiredRight::new(Verb::Read, Kind::Service, service.spec.name.as_str());
+        let required = RequiredRight { id: Some(service.id.object()), ..required };
+        let require = move |rights: &Rights| rights.require(&required);
         require(&rights).or_status()?;
         let (lines, work) =
-            logs::from_all_nodes(self.output(manager), service.id, logs::range_of(asked));
+            logs::from_all_nodes(self.output(manager), service.id, logs::range_of(query));
         self.spawn_for(convert::payer(&request), work);
         let lines = reader.while_allowed(lines, require);
         Ok(convert::response_for_named_object(

@@ -38,9 +38,9 @@ impl Sessions for Daemon {
         let index = match credential {
             Some(Credential::Jwt(jwt)) => {
                 let jwt = Zeroizing::new(jwt);
-                let wanted = (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
+                let subject = (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
                 let id = ObjectId::from_entropy(entropy::random());
-                let request = JwtRequest { session: key, wanted: wanted.as_ref(), code: None, id };
+                let request = JwtRequest { session: key, wanted: subject.as_ref(), code: None, id };
                 let limit = RateLimitKind::JwtLogins;
                 Box::pin(manager.log_in_by_jwt(context, jwt.trim(), None, &request, limit)).await?
             }
@@ -145,7 +145,7 @@ fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status
     policies.sort();
     let caller = v1::BearerSession {
         identity: rights.subjects().next().unwrap_or("root").to_owned(),
-        identity_id: rights.identity().map(|one| one.id.to_string()).unwrap_or_default(),
+        identity_id: rights.identity().map(|identity| identity.id.to_string()).unwrap_or_default(),
         policies,
         ..v1::BearerSession::default()
     };

@@ -13,14 +13,14 @@ use coffer_service_spec::message;
 use crate::api::convert::{HIDDEN, nanos, needed};
 use crate::api::request_error::RequestError;
 
-pub(super) fn spec_from(given: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
-    Ok(message::spec_from(needed("spec", given)?)?)
+pub(super) fn spec_from(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
+    Ok(message::spec_from(needed("spec", spec)?)?)
 }
 
 pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::Service {
-    let is_read = rights.may(Verb::Read, Kind::Service, service.spec.name.as_str());
+    let can_read = rights.may(Verb::Read, Kind::Service, service.spec.name.as_str());
     let spec_to = |spec: &ServiceSpec| {
-        if is_read { message::spec_to(spec) } else { message::spec_to(&outline(spec)) }
+        if can_read { message::spec_to(spec) } else { message::spec_to(&outline(spec)) }
     };
     let tasks = state.tasks().of_service(service.id);
     let running = tasks.filter(|task| task.status.state == TaskState::Running).count();

@@ -38,15 +38,15 @@ pub(in crate::api) async fn worker_status(
     worker: &Worker,
     expired: &[String],
 ) -> v1::StatusResponse {
-    let has_read = worker.seen().through.is_some() && worker.can_read().await;
+    let can_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
         hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
         urgent: true,
         id: "no-majority".to_owned(),
     };
-    let through = worker.seen().through;
-    let no_majority = (through.is_some() && !has_read).then_some(no_majority);
+    let manager_peer = worker.seen().through;
+    let no_majority = (manager_peer.is_some() && !can_read).then_some(no_majority);
     let warnings = no_majority.into_iter().chain(expired_here(expired).map(warning));
     v1::StatusResponse {
         cluster_id: worker.membership().cluster.to_string(),
@@ -55,21 +55,21 @@ pub(in crate::api) async fn worker_status(
         certificate_expiry: worker.claim().map_or(0, |claim| claim.not_after_secs),
         warnings: warnings.collect(),
         worker: Some(v1::WorkerState {
-            manager_addr: through.map_or_else(String::new, |peer| peer.addr),
+            manager_addr: manager_peer.map_or_else(String::new, |peer| peer.addr),
         }),
         ..v1::StatusResponse::default()
     }
 }
 
 /// Converts a warning to its API message.
-pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
-    v1::Warning { text: one.text, hint: one.hint, urgent: one.is_urgent, id: one.topic.id }
+pub(in crate::api) fn warning(warning: Warning) -> v1::Warning {
+    v1::Warning { text: warning.text, hint: warning.hint, urgent: warning.is_urgent, id: warning.topic.id }
 }
 
 /// Returns the cluster status as seen from a serving manager.
 pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusResponse {
     let manager = &*reader.manager;
-    let ClusterHealth { view, standing, managers, mut facts } =
+    let ClusterHealth { view, standing: raft_status, managers, mut facts } =
         ClusterHealth::collect(manager).await;
     let state = &view.state;
     let rights = reader.rights_in(&view.state);
@@ -79,19 +79,19 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         // Hide failure messages from this caller, because they may name a secret.
         controllers
             .iter_mut()
-            .filter(|one| !one.failure.is_empty())
-            .for_each(|one| HIDDEN.clone_into(&mut one.failure));
+            .filter(|controller| !controller.failure.is_empty())
+            .for_each(|controller| HIDDEN.clone_into(&mut controller.failure));
     }
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let warnings = warnings(&facts).into_iter().map(warning);
     v1::StatusResponse {
         cluster_id: manager.membership().cluster.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        term: standing.term,
-        leader_id: standing.leader_member().map_or_else(String::new, |one| one.node_id.clone()),
-        applied: standing.applied_index,
+        term: raft_status.term,
+        leader_id: raft_status.leader_member().map_or_else(String::new, |member| member.node_id.clone()),
+        applied: raft_status.applied_index,
         last: facts.last_index,
-        snapshot: standing.snapshot_index,
+        snapshot: raft_status.snapshot_index,
         warnings: warnings.collect(),
         disk_free: facts.disk_free,
         disk_reserve: facts.disk_reserve,
@@ -140,8 +140,8 @@ fn certificate_expiry_secs(manager: &Manager, state: &State) -> u64 {
     state.node(manager.node_id()).map_or_else(in_use, |node| node.certificate_expiry_secs)
 }
 
-fn nanos(at: Timestamp) -> i64 {
-    i64::try_from(at.nanos()).unwrap_or(i64::MAX)
+fn nanos(timestamp: Timestamp) -> i64 {
+    i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX)
 }
 
 fn controller((name, status): (&'static str, ControllerStatus)) -> v1::ControllerState {
@@ -164,13 +164,13 @@ fn backups(backups: &Backups) -> v1::BackupState {
         state.dir.clone_from(&schedule.dir);
         state.recipients = u32::try_from(schedule.recipients.len()).unwrap_or(u32::MAX);
     }
-    if let Some(made) = backups.completed {
-        (state.verified_at, state.verified_node_id) = (nanos(made.at), made.node.to_string());
-        (state.verified_index, state.verified_bytes) = (made.index, made.bytes);
+    if let Some(backup) = backups.completed {
+        (state.verified_at, state.verified_node_id) = (nanos(backup.at), backup.node.to_string());
+        (state.verified_index, state.verified_bytes) = (backup.index, backup.bytes);
     }
-    if let Some(failed) = &backups.failed {
-        (state.failed_at, state.failed_node_id) = (nanos(failed.at), failed.node.to_string());
-        (state.failure, state.consecutive_failures) = (failed.reason.clone(), failed.consecutive);
+    if let Some(failure) = &backups.failed {
+        (state.failed_at, state.failed_node_id) = (nanos(failure.at), failure.node.to_string());
+        (state.failure, state.consecutive_failures) = (failure.reason.clone(), failure.consecutive);
     }
     state
 }
@@ -183,9 +183,9 @@ pub(in crate::api) fn disk_stalled_ms(manager: &Manager) -> u64 {
     }
 }
 
-fn manager_state(seen: ManagerHealth) -> v1::ManagerState {
-    let ManagerHealth { node_id, addr, is_leader, facts } = seen;
-    let within_ms = |one: ClockOffset| one.within_ns.div_ceil(1_000_000);
+fn manager_state(health: ManagerHealth) -> v1::ManagerState {
+    let ManagerHealth { node_id, addr, is_leader, facts } = health;
+    let within_ms = |offset: ClockOffset| offset.within_ns.div_ceil(1_000_000);
     v1::ManagerState {
         node_id,
         hostname: facts.hostname,

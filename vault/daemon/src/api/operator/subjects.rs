@@ -45,10 +45,10 @@ pub(super) fn token_to(token: &Token) -> v1::AccessToken {
 
 /// Looks up one of an identity's tokens by ID.
 pub(super) fn token_from(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
-    let tokens = state.policy().identity(name.as_str()).into_iter().flat_map(|one| &one.tokens);
+    let tokens = state.policy().identity(name.as_str()).into_iter().flat_map(|identity| &identity.tokens);
     // A missing token is reported later, after the caller's permission has been checked.
-    let found = tokens.map(|token| token.digest).find(|digest| digest.to_string() == id);
-    found.unwrap_or(TokenDigest([0; 32]))
+    let digest = tokens.map(|token| token.digest).find(|digest| digest.to_string() == id);
+    digest.unwrap_or(TokenDigest([0; 32]))
 }
 
 pub(super) fn members_from(texts: &[String]) -> Result<Vec<SubjectName>, Status> {
@@ -145,9 +145,9 @@ pub(super) fn subject_to(
     name: &SubjectName,
     now: Timestamp,
 ) -> Option<v1::Subject> {
-    let is_seen =
-        |one: &&Binding| now < one.until && rights.may(Verb::See, Kind::Access, one.names.as_str());
-    let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_seen);
+    let is_visible =
+        |binding: &&Binding| now < binding.until && rights.may(Verb::See, Kind::Access, binding.names.as_str());
+    let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_visible);
     let identity = state.policy().identity(name.as_str());
     let subject = v1::Subject {
         name: name.to_string(),
@@ -155,10 +155,10 @@ pub(super) fn subject_to(
         bindings: bindings.map(binding_to).collect(),
         ..v1::Subject::default()
     };
-    let sees_all = rights.may(Verb::See, Kind::Access, "*");
-    let Some(identity) = identity.filter(|_| sees_all) else {
+    let can_see_all = rights.may(Verb::See, Kind::Access, "*");
+    let Some(identity) = identity.filter(|_| can_see_all) else {
         return Some(subject)
-            .filter(|one| !one.bindings.is_empty() || sees_all && !name.is_built_in());
+            .filter(|subject| !subject.bindings.is_empty() || can_see_all && !name.is_built_in());
     };
     let sessions = state.policy().sessions_of(identity, now);
     Some(v1::Subject {
@@ -171,8 +171,8 @@ pub(super) fn subject_to(
         until: end_to(identity.until),
         invited_until: identity
             .invitation
-            .filter(|open| now < open.until)
-            .map_or(0, |open| nanos(open.until)),
+            .filter(|invitation| now < invitation.until)
+            .map_or(0, |invitation| nanos(invitation.until)),
         ..subject
     })
 }

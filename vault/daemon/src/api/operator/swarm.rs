@@ -44,11 +44,11 @@ impl Daemon {
     /// Validates a request to enable the volume driver, before any change is made.
     fn volumes_to_enable(
         &self,
-        is_wanted: bool,
+        is_requested: bool,
         is_owner: bool,
     ) -> Result<Option<&Arc<Volumes>>, Status> {
         match self.volumes() {
-            _ if !is_wanted => Ok(None),
+            _ if !is_requested => Ok(None),
             None => Err(Status::failed_precondition("--volumes requires cofferd to run as root")),
             Some(_) if !is_owner => {
                 Err(Status::permission_denied("only root may use --volumes. Retry as root"))
@@ -77,8 +77,8 @@ impl Swarm for Daemon {
         let InitRequest {
             advertise_addr, force_new_cluster, autolock, listen_addr, dry_run, ..
         } = request;
-        let is_roots = force_new_cluster || dry_run || autolock;
-        if (is_roots || settings.cert_expiry_secs.is_some()) && !is_owner {
+        let needs_root = force_new_cluster || dry_run || autolock;
+        if (needs_root || settings.cert_expiry_secs.is_some()) && !is_owner {
             return Err(Status::permission_denied(
                 "only root may force a new cluster, turn autolock on or set --cert-expiry. Retry as root",
             ));
@@ -87,8 +87,8 @@ impl Swarm for Daemon {
             return Err(Status::invalid_argument(KEEPS_SETTINGS));
         }
         if dry_run {
-            let prospect = self.preview_force().await.map_err(|error| errors::of_force(&error))?;
-            let recoverable = Some(remains_of(prospect));
+            let preview = self.preview_force().await.map_err(|error| errors::of_force(&error))?;
+            let recoverable = Some(remains_of(preview));
             return Ok(Response::new(InitResponse { recoverable, ..InitResponse::default() }));
         }
         if force_new_cluster {
@@ -114,16 +114,16 @@ impl Swarm for Daemon {
             }));
         }
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
-        let founded = self.init(addresses, autolock, settings).await;
-        let founded = founded.map_err(|error| errors::of_init(&error))?;
+        let created = self.init(addresses, autolock, settings).await;
+        let created = created.map_err(|error| errors::of_init(&error))?;
         enable(volumes);
         Ok(Response::new(InitResponse {
-            node_id: founded.node_id.to_string(),
-            worker_token: founded.tokens.worker.to_string(),
-            advertise_addr: founded.tokens.addr,
-            index: founded.tokens.index,
+            node_id: created.node_id.to_string(),
+            worker_token: created.tokens.worker.to_string(),
+            advertise_addr: created.tokens.addr,
+            index: created.tokens.index,
             recoverable: None,
-            pending_key: founded.unlock_key.as_ref().map(pending_key),
+            pending_key: created.unlock_key.as_ref().map(pending_key),
         }))
     }
 
@@ -137,9 +137,9 @@ impl Swarm for Daemon {
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
         let joined = self.join(remote, token, availability, addresses).await;
-        let (role, done) = joined.map_err(|error| errors::of_init(&error))?;
+        let (role, is_done) = joined.map_err(|error| errors::of_init(&error))?;
         enable(volumes);
-        let done = done || wait_while_copying(self).await;
+        let is_done = is_done || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),
@@ -149,7 +149,7 @@ impl Swarm for Daemon {
             Role::Worker => NodeRole::Worker,
             Role::Manager => NodeRole::Manager,
         };
-        Ok(Response::new(JoinResponse { node_id, role: role.into(), done }))
+        Ok(Response::new(JoinResponse { node_id, role: role.into(), done: is_done }))
     }
 
     async fn leave(
@@ -158,8 +158,8 @@ impl Swarm for Daemon {
     ) -> Result<Response<LeaveResponse>, Status> {
         let is_owner = convert::is_owner(&request);
         let is_forced = request.into_inner().force;
-        let left = self.leave(is_forced, is_owner).await;
-        let is_removed = left.map_err(|error| errors::of_leave(&error))?;
+        let result = self.leave(is_forced, is_owner).await;
+        let is_removed = result.map_err(|error| errors::of_leave(&error))?;
         Ok(Response::new(LeaveResponse { is_still_listed: !is_removed }))
     }
 
@@ -174,8 +174,8 @@ impl Swarm for Daemon {
         let context = convert::request_context(&request, &[])?;
         let manager = self.manager()?;
         if request.get_ref().dry_run {
-            let roots = (role == Role::Manager).then_some("change the managers' join token");
-            return would_change(&manager, &context, roots).await;
+            let root_action = (role == Role::Manager).then_some("change the managers' join token");
+            return would_change(&manager, &context, root_action).await;
         }
         let rotated = manager.rotate_token(context, role).await;
         rotated.map_err(|error| crate::api::cluster::ca::of_admit(&error))?;
@@ -206,15 +206,15 @@ impl Swarm for Daemon {
         &self,
         _request: Request<InspectSwarmRequest>,
     ) -> Result<Response<InspectSwarmResponse>, Status> {
-        let (cluster, own) = self.cluster().await?;
+        let (cluster, local) = self.cluster().await?;
         let manager = self.manager()?;
         Ok(Response::new(InspectSwarmResponse {
             disk_stalled_ms: status::disk_stalled_ms(&manager),
             cluster_id: cluster.id.to_string(),
-            node_id: own.node_id.to_string(),
+            node_id: local.node_id.to_string(),
             created_at: i64::try_from(cluster.meta.created_at.nanos()).unwrap_or(i64::MAX),
-            advertise_addr: own.addr,
-            index: own.index,
+            advertise_addr: local.addr,
+            index: local.index,
             version_index: cluster.meta.version_index,
             root_certificate: cluster.root_certificate.clone(),
             settings: Some(status::settings(&cluster)),
@@ -230,16 +230,16 @@ impl Swarm for Daemon {
         let rights = manager.rights(&view.state, &context);
         RequiredRight::to_add_workers()
             .iter()
-            .try_for_each(|need| rights.require(need))
+            .try_for_each(|required| rights.require(required))
             .or_status()?;
         let tokens = self.join_tokens().await?;
         // Restrict the manager token, because it lets any machine become a manager and obtain every
         // secret.
-        let is_shown = rights.may(Verb::Write, Kind::Cluster, "");
+        let is_visible = rights.may(Verb::Write, Kind::Cluster, "");
         Ok(Response::new(JoinTokensResponse {
             worker: tokens.worker.to_string(),
-            manager: if is_shown { tokens.manager.to_string() } else { String::new() },
-            manager_withheld: if is_shown { String::new() } else { MANAGER_WITHHELD.to_owned() },
+            manager: if is_visible { tokens.manager.to_string() } else { String::new() },
+            manager_withheld: if is_visible { String::new() } else { MANAGER_WITHHELD.to_owned() },
             advertise_addr: tokens.addr,
             index: tokens.index,
         }))
@@ -274,14 +274,14 @@ impl Swarm for Daemon {
                 .act_for(context.clone(), Action::Cluster(ClusterAction::Configure(settings)))
                 .await?;
         }
-        let locked = match autolock {
+        let new_key = match autolock {
             Some(is_on) => manager.set_autolock(context, is_on).await,
             None => Ok(None),
         };
-        let locked = locked.map_err(|error| errors::of_locking(&error))?;
+        let new_key = new_key.map_err(|error| errors::of_locking(&error))?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(UpdateSwarmResponse {
-            pending_key: locked.as_ref().map(pending_key),
+            pending_key: new_key.as_ref().map(pending_key),
             index,
         }))
     }
@@ -391,18 +391,18 @@ impl Swarm for Daemon {
 }
 
 /// Handles a dry run by checking that the change would be allowed. If the change requires root,
-/// `roots` describes it for the error message.
+/// `root_action` describes it for the error message.
 pub(in crate::api) async fn would_change<T: Default>(
     manager: &Manager,
     context: &coffer_manager::RequestContext,
-    roots: Option<&str>,
+    root_action: Option<&str>,
 ) -> Result<Response<T>, Status> {
     manager.require_writable().await?;
     let rights = manager.rights_now(context.actor.as_ref());
     let is_root = rights.may(Verb::Write, Kind::Cluster, "");
-    match roots.filter(|_| !is_root) {
-        Some(what) => {
-            Err(Status::permission_denied(format!("only root may {what}. Retry as root")))
+    match root_action.filter(|_| !is_root) {
+        Some(action) => {
+            Err(Status::permission_denied(format!("only root may {action}. Retry as root")))
         }
         None => Ok(Response::new(T::default())),
     }
@@ -449,16 +449,16 @@ fn parse_first_settings(
     }
 }
 
-fn remains_of(prospect: ForcePreview) -> RecoverableState {
-    let ForcePreview { term, last_index, at, others } = prospect;
-    let probed = others.into_iter().map(|one| {
-        let ProbedManager { node_id, hostname, addr, is_reachable, has_unknown_key } = one;
+fn remains_of(preview: ForcePreview) -> RecoverableState {
+    let ForcePreview { term, last_index, at: timestamp, others } = preview;
+    let probed = others.into_iter().map(|manager| {
+        let ProbedManager { node_id, hostname, addr, is_reachable, has_unknown_key } = manager;
         coffer_proto::v1::ProbedManager { node_id, hostname, addr, is_reachable, has_unknown_key }
     });
     RecoverableState {
         term,
         last_index,
-        at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
+        at: i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX),
         members: Vec::new(),
         probed: probed.collect(),
     }
@@ -467,11 +467,11 @@ fn remains_of(prospect: ForcePreview) -> RecoverableState {
 fn key_status(manager: &Manager, view: &View) -> KeyStatus {
     let state = &view.state;
     let newest = state.wanted_epoch().max(state.epoch());
-    let kept = state.epochs_kept(manager.keys().ring().epochs());
+    let kept_epochs = state.epochs_kept(manager.keys().ring().epochs());
     KeyStatus {
         epoch: newest.0,
         values_left: state.sealed_before(newest),
-        epochs_kept: kept.into_iter().map(|epoch| epoch.0).collect(),
+        epochs_kept: kept_epochs.into_iter().map(|epoch| epoch.0).collect(),
     }
 }
 
@@ -479,7 +479,7 @@ fn key_status(manager: &Manager, view: &View) -> KeyStatus {
 /// long time for a large store or over a slow link. The node can leave or shut down in the
 /// meantime.
 async fn wait_while_copying(daemon: &Daemon) -> bool {
-    let is_voter = daemon.manager().map(|one| one.consensus().wait_until_voter(JOIN_TIMEOUT));
-    let Ok(is_voter) = is_voter else { return false };
-    timeout(JOIN_COPY_TIMEOUT, is_voter).await == Ok(true)
+    let promotion = daemon.manager().map(|manager| manager.consensus().wait_until_voter(JOIN_TIMEOUT));
+    let Ok(promotion) = promotion else { return false };
+    timeout(JOIN_COPY_TIMEOUT, promotion).await == Ok(true)
 }

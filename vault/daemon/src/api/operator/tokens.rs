@@ -16,29 +16,29 @@ impl Tokens for Daemon {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let asked = convert::request_context(&request, &[])?;
-        let wire = request.into_inner();
-        let role = v1::NodeRole::try_from(wire.role);
+        let context = convert::request_context(&request, &[])?;
+        let request = request.into_inner();
+        let role = v1::NodeRole::try_from(request.role);
         let role = match role.map_err(|_| Status::invalid_argument("unknown role"))? {
             v1::NodeRole::Worker => Role::Worker,
             v1::NodeRole::Manager => Role::Manager,
         };
-        let ttl_secs = wire.ttl_secs;
-        let uses_max = wire.uses;
-        let wanted = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
+        let ttl_secs = request.ttl_secs;
+        let uses_max = request.uses;
+        let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
         let manager = self.manager()?;
-        let created = manager.create_token(asked, wanted).await;
+        let created = manager.create_token(context, options).await;
         let (id, token) = created.map_err(|error| of_token(&error))?;
-        let (_, own) = self.cluster().await?;
+        let (_, local) = self.cluster().await?;
         let view = manager.consensus().view();
         let listed = view.state.tokens().get(id).map(|token| listed(token, view.state.clock()));
-        let answer = v1::CreateTokenResponse {
+        let response = v1::CreateTokenResponse {
             token: token.to_string(),
             listed,
-            advertise_addr: own.addr,
-            index: own.index,
+            advertise_addr: local.addr,
+            index: local.index,
         };
-        Ok(convert::response_for_objects(answer, vec![id.object()]))
+        Ok(convert::response_for_objects(response, vec![id.object()]))
     }
 
     async fn list(
@@ -57,15 +57,15 @@ impl Tokens for Daemon {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let asked = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request, &[])?;
         let manager = self.manager()?;
-        let index = manager.revoke_token(asked, &request.into_inner().reference).await?.index;
+        let index = manager.revoke_token(context, &request.into_inner().reference).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 }
 
 fn listed(token: &Token, now: Timestamp) -> v1::Token {
-    let nanos = |at: Timestamp| i64::try_from(at.nanos()).unwrap_or(i64::MAX);
+    let nanos = |timestamp: Timestamp| i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX);
     let role = match token.role {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,

@@ -22,8 +22,8 @@ pub(super) async fn plan(
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let v1::PlanTransferRequest { source, target, is_move } = request.into_inner();
     let target = SecretName::parse(&target).map_err(RequestError::from)?;
-    let how = if is_move { Transfer::Move } else { Transfer::Copy };
-    let source = rights.find_source(&view.state, how, &source, &target).or_status()?;
+    let transfer = if is_move { Transfer::Move } else { Transfer::Copy };
+    let source = rights.find_source(&view.state, transfer, &source, &target).or_status()?;
     let compare = |from, to| gains(&view.state, &rights, [from, to], manager.now());
     let plan = v1::TransferPlan {
         id: source.id.to_string(),
@@ -41,26 +41,26 @@ fn gains(
     [from, to]: [&SecretName; 2],
     now: Timestamp,
 ) -> Vec<v1::TransferEffect> {
-    let named = if rights.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
-    let all = state.policy().gains(from, to, now).into_iter();
-    all.map(|(verbs, subjects)| v1::TransferEffect {
+    let max_named = if rights.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
+    let gains = state.policy().gains(from, to, now).into_iter();
+    gains.map(|(verbs, subjects)| v1::TransferEffect {
         verbs: verbs.iter().map(ToString::to_string).collect(),
-        subjects: subjects.iter().take(named).map(ToString::to_string).collect(),
-        unnamed: subjects.len().saturating_sub(named).try_into().unwrap_or(u64::MAX),
+        subjects: subjects.iter().take(max_named).map(ToString::to_string).collect(),
+        unnamed: subjects.len().saturating_sub(max_named).try_into().unwrap_or(u64::MAX),
     })
     .collect()
 }
 
 pub(super) async fn apply(
     daemon: &Daemon,
-    how: Transfer,
+    transfer: Transfer,
     request: Request<v1::TransferRequest>,
 ) -> Result<Response<v1::ChangeResponse>, Status> {
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
     let v1::TransferRequest { source, target } = request.into_inner();
     let target = SecretName::parse(&target).map_err(RequestError::from)?;
-    let changed = match how {
+    let changed = match transfer {
         Transfer::Move => manager.rename_secret(context, &source, target).await?,
         Transfer::Copy => manager.copy_secret(context, &source, target).await?,
     };

@@ -76,6 +76,6 @@ pub(super) async fn purge(
 ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
     let context = request_context(&request, &[])?;
     let reference = request.into_inner().reference;
-    let (changed, left) = daemon.manager()?.purge_secret(context, &reference).await?;
-    Ok(Response::new(v1::PurgeSecretResponse { index: changed.index, has_deleted: left > 0 }))
+    let (changed, remaining) = daemon.manager()?.purge_secret(context, &reference).await?;
+    Ok(Response::new(v1::PurgeSecretResponse { index: changed.index, has_deleted: remaining > 0 }))
 }

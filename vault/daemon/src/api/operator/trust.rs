@@ -70,7 +70,7 @@ fn issuer_to(issuer: &Issuer) -> v1::Issuer {
 }
 
 pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer> {
-    let one = |issuer: &Arc<Issuer>| {
+    let to_listed = |issuer: &Arc<Issuer>| {
         let (keys, error) = manager.issuer_status(policy, issuer);
         v1::ListedIssuer {
             issuer: Some(issuer_to(issuer)),
@@ -79,18 +79,18 @@ pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer
             error: error.unwrap_or_default(),
         }
     };
-    policy.issuers().map(one).collect()
+    policy.issuers().map(to_listed).collect()
 }
 
 /// Returns the named OIDC provider, or the only provider if no name is given. No authentication is
 /// needed, because the same details appear in the URL of every login page.
 pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status> {
-    let all: Vec<_> = policy.issuers().filter(|one| one.client.is_some()).collect();
-    let is_meant = |one: &&&Arc<Issuer>| {
-        one.name.as_str().eq_ignore_ascii_case(name) || name.is_empty() && all.len() == 1
+    let providers: Vec<_> = policy.issuers().filter(|issuer| issuer.client.is_some()).collect();
+    let is_match = |issuer: &&&Arc<Issuer>| {
+        issuer.name.as_str().eq_ignore_ascii_case(name) || name.is_empty() && providers.len() == 1
     };
-    all.iter().find(is_meant).map(|one| issuer_to(one)).ok_or_else(|| {
-        let names: Vec<_> = all.iter().map(|one| one.name.as_str()).collect();
+    providers.iter().find(is_match).map(|issuer| issuer_to(issuer)).ok_or_else(|| {
+        let names: Vec<_> = providers.iter().map(|issuer| issuer.name.as_str()).collect();
         Status::not_found(if names.is_empty() {
             "this cluster has no OIDC provider. An admin can add one: coffer access issuer add --help".to_owned()
         } else {
@@ -105,13 +105,13 @@ pub(super) fn generate_token() -> AccessToken {
     AccessToken::new(&random)
 }
 
-fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
+fn new_token(requested: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
     let secret = generate_token();
-    let from: Result<_, _> = wanted.from.iter().map(|network| Network::parse(network)).collect();
-    let until = if wanted.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(wanted.until) };
+    let networks: Result<_, _> = requested.from.iter().map(|network| Network::parse(network)).collect();
+    let until = if requested.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(requested.until) };
     let digest = TokenDigest(secret.digest());
-    let from = from.map_err(invalid)?;
-    Ok((secret, Token { digest, until, from, used_at: None }))
+    let networks = networks.map_err(invalid)?;
+    Ok((secret, Token { digest, until, from: networks, used_at: None }))
 }
 
 /// Adds a login method for a program, plus a binding if requested. Returns everything the program
@@ -122,15 +122,15 @@ pub(super) async fn add_login(
     request: v1::AddLoginRequest,
 ) -> Result<v1::AddLoginResponse, Status> {
     let v1::AddLoginRequest { name, binding, addr, method } = request;
-    let grant = binding.map(|one| binding_from(Some(v1::Binding { subject: name.clone(), ..one })));
+    let grant = binding.map(|binding| binding_from(Some(v1::Binding { subject: name.clone(), ..binding })));
     let mut change = IdentityChange { grant: grant.transpose()?, ..change_of(&name)? };
     let mut secret = None;
     match method.ok_or_else(|| invalid("expected a JWT login or a token"))? {
         Method::Jwt(text) => {
             change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?));
         }
-        Method::Token(wanted) => {
-            (secret, change.add_token) = Some(new_token(&wanted, manager.now())?).unzip();
+        Method::Token(requested) => {
+            (secret, change.add_token) = Some(new_token(&requested, manager.now())?).unzip();
         }
     }
     let token = change.add_token.as_ref().map(token_to);

@@ -30,8 +30,8 @@ impl Certs for Daemon {
         request: Request<v1::SignCertRequest>,
     ) -> Result<Response<v1::SignCertResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
-        let asked = parse_sign(request.into_inner())?;
-        let signed = self.manager()?.sign_for_user(&context, &asked).await?;
+        let sign_request = parse_sign(request.into_inner())?;
+        let signed = self.manager()?.sign_for_user(&context, &sign_request).await?;
         Ok(Response::new(v1::SignCertResponse {
             cert: Some(cert(&signed.record, CertificateStatus::Valid)),
             chain: signed.chain,
@@ -46,28 +46,28 @@ impl Certs for Daemon {
         request: Request<v1::ListCertsRequest>,
     ) -> Result<Response<v1::ListCertsResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        let asked = request.get_ref();
+        let query = request.get_ref();
         let now_secs = manager.wall_time().secs();
-        let name = given(&asked.name).map(Name::parse).transpose().map_err(invalid)?;
-        let is_wanted = |record: &Record| {
+        let name = given(&query.name).map(Name::parse).transpose().map_err(invalid)?;
+        let is_match = |record: &Record| {
             let request = &record.request;
-            let is =
-                |filter, value: &str| given(filter).is_none_or(|it| it.eq_ignore_ascii_case(value));
+            let matches_filter =
+                |filter, value: &str| given(filter).is_none_or(|filter| filter.eq_ignore_ascii_case(value));
             rights.sees_certificate(record)
                 && name.as_ref().is_none_or(|name| request.names.contains(name))
-                && is(&asked.profile, &request.profile)
-                && is(&asked.service, request.variables.service.as_deref().unwrap_or_default())
+                && matches_filter(&query.profile, &request.profile)
+                && matches_filter(&query.service, request.variables.service.as_deref().unwrap_or_default())
         };
-        let after = given(&asked.after).map(parse_position).transpose()?;
+        let after = given(&query.after).map(parse_position).transpose()?;
         let mut page = v1::ListCertsResponse::default();
-        let mut names = 0;
+        let mut name_count = 0;
         for (count, record) in (1..).zip(view.state.workload().records.after(after)) {
-            let status = is_wanted(record).then(|| view.state.certificate_status(record, now_secs));
-            if let Some(status) = status.filter(|status| asked.all || status.is_in_use()) {
-                names += record.request.names.len();
+            let status = is_match(record).then(|| view.state.certificate_status(record, now_secs));
+            if let Some(status) = status.filter(|status| query.all || status.is_in_use()) {
+                name_count += record.request.names.len();
                 page.certs.push(cert(record, status));
             }
-            if names >= PAGE_NAMES_MAX || count >= PAGE_SCAN_MAX {
+            if name_count >= PAGE_NAMES_MAX || count >= PAGE_SCAN_MAX {
                 page.next = format!("{}.{}", record.expiry_secs, record.serial);
                 break;
             }
@@ -92,17 +92,17 @@ impl Certs for Daemon {
         request: Request<v1::RevokeCertRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
-        let asked = request.get_ref();
-        let serial = if asked.is_unlisted {
+        let query = request.get_ref();
+        let serial = if query.is_unlisted {
             rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cert)).or_status()?;
-            let serial = Serial::parse(&asked.serial.replace(':', "").to_ascii_lowercase());
+            let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
             serial.filter(|serial| serial.is_of_workload()).ok_or_else(|| {
                 invalid("expected the full serial number of a workload certificate")
             })?
         } else {
-            rights.find_certificate(&view.state, &asked.serial).or_status()?.serial
+            rights.find_certificate(&view.state, &query.serial).or_status()?.serial
         };
-        let reason = given(&asked.reason).map_or(Some(Reason::Unspecified), Reason::parse);
+        let reason = given(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
         let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
         self.change_certs(&request, CertAction::Revoke(serial, reason)).await
     }
@@ -124,25 +124,25 @@ impl Certs for Daemon {
         let state = &view.state;
         let now_secs = manager.wall_time().secs();
         let service = rights.find_service(state, &request.get_ref().service).or_status()?;
-        let mut all: Vec<_> = state.task_certificates(service).collect();
-        let omitted = all.len().saturating_sub(TASK_CERTS_MAX);
+        let mut certs: Vec<_> = state.task_certificates(service).collect();
+        let omitted = certs.len().saturating_sub(TASK_CERTS_MAX);
         if omitted > 0 {
-            all.sort_by_cached_key(|one| (one.is_current(state, now_secs), one.is_loaded()));
+            certs.sort_by_cached_key(|cert| (cert.is_current(state, now_secs), cert.is_loaded()));
         }
-        let message = |one: &TaskCertificateState<'_>| v1::TaskCert {
-            task_id: one.task.id.to_string(),
-            task: one.task_name(),
-            node: state.node_name(one.task.node),
-            target: one.grant.target.clone(),
-            serial: one.record.map_or_else(String::new, |record| record.serial.to_string()),
-            expires_at: one.record.map_or(0, |record| record.expiry_secs),
-            is_current: one.is_current(state, now_secs),
-            is_loaded: one.is_loaded(),
-            error: one.holding.map_or_else(String::new, |holding| holding.report.error.clone()),
-            reported_at: one.holding.map_or(0, |holding| holding.at_secs),
+        let to_message = |cert: &TaskCertificateState<'_>| v1::TaskCert {
+            task_id: cert.task.id.to_string(),
+            task: cert.task_name(),
+            node: state.node_name(cert.task.node),
+            target: cert.grant.target.clone(),
+            serial: cert.record.map_or_else(String::new, |record| record.serial.to_string()),
+            expires_at: cert.record.map_or(0, |record| record.expiry_secs),
+            is_current: cert.is_current(state, now_secs),
+            is_loaded: cert.is_loaded(),
+            error: cert.holding.map_or_else(String::new, |holding| holding.report.error.clone()),
+            reported_at: cert.holding.map_or(0, |holding| holding.at_secs),
         };
         Ok(Response::new(v1::TaskCertsResponse {
-            certs: all.iter().take(TASK_CERTS_MAX).map(message).collect(),
+            certs: certs.iter().take(TASK_CERTS_MAX).map(to_message).collect(),
             omitted: u64::try_from(omitted).unwrap_or(u64::MAX),
         }))
     }
@@ -153,18 +153,18 @@ impl CertProfiles for Daemon {
         &self,
         mut request: Request<v1::PutCertProfileRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let asked = request.get_mut().profile.take().unwrap_or_default();
+        let message = request.get_mut().profile.take().unwrap_or_default();
         let spec = ProfileSpec {
-            name: asked.name,
-            dns: asked.dns,
-            ip: asked.ip,
-            allows_wildcards: asked.allows_wildcards,
-            usage: parse_usage(&asked.usage)?,
-            ttl_secs: Some(asked.ttl_secs).filter(|secs| *secs > 0),
-            max_ttl_secs: Some(asked.max_ttl_secs).filter(|secs| *secs > 0),
-            common_name: asked.common_name,
-            trust_domain: asked.trust_domain,
-            per_hour: Some(asked.per_hour).filter(|count| *count > 0),
+            name: message.name,
+            dns: message.dns,
+            ip: message.ip,
+            allows_wildcards: message.allows_wildcards,
+            usage: parse_usage(&message.usage)?,
+            ttl_secs: Some(message.ttl_secs).filter(|secs| *secs > 0),
+            max_ttl_secs: Some(message.max_ttl_secs).filter(|secs| *secs > 0),
+            common_name: message.common_name,
+            trust_domain: message.trust_domain,
+            per_hour: Some(message.per_hour).filter(|count| *count > 0),
         };
         let profile = Profile::parse(spec).or_status()?;
         let expected = request.get_ref().expected;
@@ -178,8 +178,8 @@ impl CertProfiles for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let is_visible =
             |name: &str| name == DEFAULT_PROFILE || rights.may(Verb::See, Kind::Cert, name);
-        let visible = view.state.workload().all_profiles().filter(|one| is_visible(one.name()));
-        let profiles = visible.map(|one| profile(&one)).collect();
+        let visible = view.state.workload().all_profiles().filter(|stored| is_visible(stored.name()));
+        let profiles = visible.map(|stored| profile(&stored)).collect();
         Ok(Response::new(v1::ListCertProfilesResponse { profiles }))
     }
 
@@ -214,15 +214,15 @@ fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn parse_sign(asked: v1::SignCertRequest) -> Result<SignRequest, Status> {
-    if asked.names.len() > NAMES_MAX {
+fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
+    if request.names.len() > NAMES_MAX {
         return Err(invalid(format!("a certificate may have at most {NAMES_MAX} names")));
     }
-    let csr = Csr::parse(&asked.csr).map_err(invalid)?;
-    let mut names = if asked.names.is_empty() {
+    let csr = Csr::parse(&request.csr).map_err(invalid)?;
+    let mut names = if request.names.is_empty() {
         csr.names().map_err(invalid)?
     } else {
-        asked
+        request
             .names
             .iter()
             .map(|name| Name::parse(name))
@@ -231,15 +231,15 @@ fn parse_sign(asked: v1::SignCertRequest) -> Result<SignRequest, Status> {
     };
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
-    let service = given(&asked.service).map(ServiceName::parse).transpose().map_err(invalid)?;
+    let service = given(&request.service).map(ServiceName::parse).transpose().map_err(invalid)?;
     Ok(SignRequest {
-        profile: Profile::parse_name(&asked.profile).or_status()?,
+        profile: Profile::parse_name(&request.profile).or_status()?,
         key: csr.key,
         names,
         service: service.map(|name| name.as_str().to_ascii_lowercase()),
-        usage: parse_usage(&asked.usage)?,
-        ttl_secs: asked.ttl_secs,
-        fit_to_profile: asked.fit_to_profile,
+        usage: parse_usage(&request.usage)?,
+        ttl_secs: request.ttl_secs,
+        fit_to_profile: request.fit_to_profile,
     })
 }
 
@@ -265,8 +265,8 @@ fn cert(record: &Record, status: CertificateStatus) -> v1::Cert {
         issued_at: record.issued_secs,
         expires_at: record.expiry_secs,
         status: status.as_str().to_owned(),
-        revoked_at: record.revoked.map(|one| one.at_secs),
-        revocation_reason: record.revoked.map_or("", |one| one.reason.as_str()).to_owned(),
+        revoked_at: record.revoked.map(|revocation| revocation.at_secs),
+        revocation_reason: record.revoked.map_or("", |revocation| revocation.reason.as_str()).to_owned(),
         key_digest: format!("{:?}", record.key),
         issuer: record.issuer.to_string(),
     }

@@ -72,20 +72,20 @@ async fn roots(State(daemon): State<Arc<Daemon>>) -> Result<Response, DownloadEr
 }
 
 async fn all_crls(State(daemon): State<Arc<Daemon>>) -> Result<Response, DownloadError> {
-    let all = crls(&daemon).await?;
-    let pem =
-        |index| SharedCrl { all: Arc::clone(&all), index, encoding: |crl| crl.pem.as_bytes() };
-    Ok(download(PEM, (0..all.len()).map(pem).map(Bytes::from_owner).collect()))
+    let lists = crls(&daemon).await?;
+    let to_pem =
+        |index| SharedCrl { all: Arc::clone(&lists), index, encoding: |crl| crl.pem.as_bytes() };
+    Ok(download(PEM, (0..lists.len()).map(to_pem).map(Bytes::from_owner).collect()))
 }
 
 async fn one_crl(
     State(daemon): State<Arc<Daemon>>,
     Path(file): Path<String>,
 ) -> Result<Response, DownloadError> {
-    let all = crls(&daemon).await?;
-    let index = all.iter().position(|(id, _)| file == format!("{id}.der"));
+    let lists = crls(&daemon).await?;
+    let index = lists.iter().position(|(id, _)| file == format!("{id}.der"));
     let der =
-        SharedCrl { all, index: index.ok_or(DownloadError::UnknownCa)?, encoding: |crl| &crl.der };
+        SharedCrl { all: lists, index: index.ok_or(DownloadError::UnknownCa)?, encoding: |crl| &crl.der };
     Ok(download("application/pkix-crl", vec![Bytes::from_owner(der)]))
 }
 

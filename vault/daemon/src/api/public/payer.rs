@@ -35,12 +35,12 @@ impl Payer {
         resources_of: impl Fn(LimitKey) -> (ConnectionSlot, Pace),
     ) -> Option<T> {
         let mut serving = pin!(serving);
-        let mut charged = *self.0.lock();
-        let (mut slot, mut pace) = resources_of(charged);
+        let mut current_key = *self.0.lock();
+        let (mut slot, mut pace) = resources_of(current_key);
         poll_fn(|context| {
             let key = *self.0.lock();
-            if key != charged {
-                (charged, (slot, pace)) = (key, resources_of(key));
+            if key != current_key {
+                (current_key, (slot, pace)) = (key, resources_of(key));
             }
             if slot.poll(context).is_err() {
                 return Poll::Ready(None);

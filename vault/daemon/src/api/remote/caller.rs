@@ -36,16 +36,16 @@ pub(super) enum RemoteCaller {
 impl RemoteCaller {
     /// Identifies a peer from its certificates. Returns `None` if they cannot be parsed.
     pub(super) async fn of(
-        shown: &[CertificateDer<'_>],
+        peer_chain: &[CertificateDer<'_>],
         from: SocketAddr,
         daemon: &Arc<Daemon>,
-        present: watch::Receiver<Option<Arc<ClientTrust>>>,
+        trust: watch::Receiver<Option<Arc<ClientTrust>>>,
     ) -> Option<Self> {
-        let key = ClientCertificate::read(shown.first()?)?.key;
+        let key = ClientCertificate::read(peer_chain.first()?)?.key;
         if let Some(session) = Self::session(daemon, key, from.ip()) {
             return Some(session);
         }
-        let mut client = Client::of(shown, present, Arc::clone(daemon)).ok()?;
+        let mut client = Client::of(peer_chain, trust, Arc::clone(daemon)).ok()?;
         // Another manager may have just created a session for this key, or issued its certificate.
         if let Ok(manager) = daemon.manager()
             && (client.verify().is_err()
@@ -62,14 +62,14 @@ impl RemoteCaller {
                 return Some(Self::Client(Box::new(client)));
             }
             Err(
-                refused @ (ClientRejection::Server
+                rejection @ (ClientRejection::Server
                 | ClientRejection::Node
                 | ClientRejection::Workload),
             ) => {
-                tracing::warn!(%from, reason = chain(&refused), "a Docker API client was refused");
+                tracing::warn!(%from, reason = chain(&rejection), "a Docker API client was refused");
             }
             // Every login starts with an unknown key, so this is normal.
-            Err(refused) => tracing::debug!(%from, reason = chain(&refused), "unknown client key"),
+            Err(rejection) => tracing::debug!(%from, reason = chain(&rejection), "unknown client key"),
         }
         Some(Self::session(daemon, key, from.ip()).unwrap_or(Self::Stranger(key)))
     }
@@ -87,7 +87,7 @@ impl RemoteCaller {
                 let ClientCertificate { holder, key, .. } = &client.certificate;
                 (Proof::Certificate(Arc::new(holder.clone())), LimitKey::Client(*key.bytes()))
             }
-            Self::Session(key, counted_for) => (Proof::Key(*key), *counted_for),
+            Self::Session(key, limit_key) => (Proof::Key(*key), *limit_key),
             Self::Stranger(key) => (Proof::Key(*key), from.ip().into()),
         }
     }
@@ -97,7 +97,7 @@ impl RemoteCaller {
         rights_of(daemon, key)
             .require_login_from(from)
             .err()
-            .map_or_else(String::new, |refused| refused.text)
+            .map_or_else(String::new, |refusal| refusal.text)
     }
 
     /// Completes when the connection must close. A peer with an unknown key has `login_timeout` to

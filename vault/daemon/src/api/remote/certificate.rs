@@ -44,8 +44,8 @@ impl Certificates {
         }
         let clients = &self.daemon.meters().clients;
         let chain = pair.as_ref().map_or(&[][..], |pair| &pair.cert);
-        if let Some(own) = chain.first().and_then(|own| ClientCertificate::read(own)) {
-            clients.record_own_key(own.key);
+        if let Some(leaf) = chain.first().and_then(|leaf| ClientCertificate::read(leaf)) {
+            clients.record_own_key(leaf.key);
         }
         clients.set_custom_issuer(chain.last().map(|last| certificate_pem(last)));
         *custom = pair;
@@ -61,17 +61,17 @@ impl Certificates {
         let root = &cluster.api_root.as_ref()?.certificate;
         let names = manager.meters().clients.port_status().certificate_names(&node.addr)?;
         let now_secs = manager.wall_time().secs();
-        let mut own = self.own.lock();
-        let is_good = |one: &Issued| {
-            let is_young =
-                now_secs.checked_sub(one.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);
-            is_young && (&one.root, &one.names) == (root, &names)
+        let mut cached = self.own.lock();
+        let is_current = |issued: &Issued| {
+            let is_fresh =
+                now_secs.checked_sub(issued.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);
+            is_fresh && (&issued.root, &issued.names) == (root, &names)
         };
-        if !own.as_ref().is_some_and(is_good) {
+        if !cached.as_ref().is_some_and(is_current) {
             let pair = issue(&manager, cluster, root, &names)?;
-            *own = Some(Issued { root: root.clone(), names, at_secs: now_secs, pair });
+            *cached = Some(Issued { root: root.clone(), names, at_secs: now_secs, pair });
         }
-        own.as_ref().map(|one| Arc::clone(&one.pair))
+        cached.as_ref().map(|issued| Arc::clone(&issued.pair))
     }
 }
 
@@ -84,13 +84,13 @@ fn issue(
     names: &[String],
 ) -> Option<Arc<CertifiedKey>> {
     let issued = manager.api_certificate(cluster, names);
-    let said = |error: &AccessError| {
+    let log_error = |error: &AccessError| {
         tracing::error!(error = chain(error), "cannot issue the certificate for the API port");
     };
-    let (key, own) = issued.inspect_err(said).ok()?;
-    let all = [own].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
+    let (key, leaf) = issued.inspect_err(log_error).ok()?;
+    let certificates = [leaf].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
     let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
-    CertifiedKey::from_der(all, key.into(), &coffer_tls::provider()).ok().map(Arc::new)
+    CertifiedKey::from_der(certificates, key.into(), &coffer_tls::provider()).ok().map(Arc::new)
 }
 
 impl ResolvesServerCert for Certificates {
@@ -101,7 +101,7 @@ impl ResolvesServerCert for Certificates {
 }
 
 impl fmt::Debug for Certificates {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Certificates")
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Certificates")
     }
 }

@@ -48,13 +48,13 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn of(
         chain: &[CertificateDer<'_>],
-        present: watch::Receiver<Option<Arc<ClientTrust>>>,
+        trust: watch::Receiver<Option<Arc<ClientTrust>>>,
         daemon: Arc<Daemon>,
     ) -> Result<Self, ClientRejection> {
-        let chain: Vec<_> = chain.iter().map(|one| one.clone().into_owned()).collect();
-        let certificate = chain.first().and_then(|own| ClientCertificate::read(own));
+        let chain: Vec<_> = chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
+        let certificate = chain.first().and_then(|leaf| ClientCertificate::read(leaf));
         let certificate = certificate.ok_or(ClientRejection::Unreadable)?;
-        Ok(Self { chain, certificate, present, daemon, good_until_secs: 0 })
+        Ok(Self { chain, certificate, present: trust, daemon, good_until_secs: 0 })
     }
 
     /// Checks the client, verifying its chain again if the files have changed or a certificate has
@@ -64,12 +64,12 @@ impl Client {
         // Verify the chain first. Anyone can present a certificate, so the checks below should only
         // cause warnings for certificates that the CA issued.
         if now_secs > self.good_until_secs {
-            let present =
+            let trust =
                 self.present.borrow_and_update().clone().ok_or(ClientRejection::Closed)?;
-            let (own, others) = self.chain.split_first().ok_or(ClientRejection::Unreadable)?;
+            let (leaf, intermediates) = self.chain.split_first().ok_or(ClientRejection::Unreadable)?;
             let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
-            let judged = present.verifier.verify_client_cert(own, others, now);
-            judged.map_err(ClientRejection::Certificate)?;
+            let verified = trust.verifier.verify_client_cert(leaf, intermediates, now);
+            verified.map_err(ClientRejection::Certificate)?;
             self.good_until_secs = self.next_end_secs(now_secs);
         }
         let certificate = &self.certificate;
@@ -92,16 +92,16 @@ impl Client {
     }
 
     fn next_end_secs(&self, now_secs: u64) -> u64 {
-        let read = self.chain.iter().filter_map(|one| ClientCertificate::read(one));
-        let ends = read.map(|one| one.not_after_secs).filter(|end| *end >= now_secs);
-        ends.min().unwrap_or(now_secs)
+        let parsed = self.chain.iter().filter_map(|certificate| ClientCertificate::read(certificate));
+        let expiries = parsed.map(|certificate| certificate.not_after_secs).filter(|expiry| *expiry >= now_secs);
+        expiries.min().unwrap_or(now_secs)
     }
 
     /// Completes when the client is no longer allowed.
     pub(super) async fn refused(&mut self) -> ClientRejection {
         loop {
-            if let Err(refused) = self.verify() {
-                return refused;
+            if let Err(rejection) = self.verify() {
+                return rejection;
             }
             match timeout(RECHECK_INTERVAL, self.present.changed()).await {
                 Ok(Ok(())) => self.good_until_secs = 0,

@@ -64,8 +64,8 @@ pub(super) struct ConsulServer {
 
 impl ConsulServer {
     pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
-        let files = getrlimit(Resource::Nofile).current.and_then(|it| usize::try_from(it).ok());
-        let [anonymous, with_token] = shares(files.unwrap_or(usize::MAX));
+        let max_files = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+        let [anonymous, with_token] = shares(max_files.unwrap_or(usize::MAX));
         Self {
             daemon: Arc::clone(daemon),
             api: CompatServer::with_adapter(daemon, CONSUL),
@@ -140,9 +140,9 @@ async fn handshake(
 }
 
 /// Lowers the limits to half of the daemon's file descriptors, so that Raft always has some left.
-fn shares(files: usize) -> [Share; 2] {
-    [(ANONYMOUS, files / 8), (WITH_TOKEN, files / 8 * 3)]
-        .map(|(share, most)| Share { total: share.total.min(most), each: share.each.min(most) })
+fn shares(max_files: usize) -> [Share; 2] {
+    [(ANONYMOUS, max_files / 8), (WITH_TOKEN, max_files / 8 * 3)]
+        .map(|(share, max)| Share { total: share.total.min(max), each: share.each.min(max) })
 }
 
 #[cfg(test)]

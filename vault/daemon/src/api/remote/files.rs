@@ -68,9 +68,9 @@ impl TlsFiles {
     fn stamps(&self) -> [Stamp; 3] {
         [&self.ca, &self.certificate, &self.key].map(|path| {
             // Follow symlinks, which may be repointed.
-            let known = fs::metadata(path).ok();
-            known.map_or_else(Default::default, |one| {
-                (one.dev(), one.ino(), one.ctime(), one.ctime_nsec(), one.size())
+            let metadata = fs::metadata(path).ok();
+            metadata.map_or_else(Default::default, |metadata| {
+                (metadata.dev(), metadata.ino(), metadata.ctime(), metadata.ctime_nsec(), metadata.size())
             })
         })
     }
@@ -81,7 +81,7 @@ impl TlsFiles {
         for root in certificates(&self.ca)? {
             // rustls does not check a root's validity period.
             let root_expiry_secs =
-                ClientCertificate::read(&root).map_or(u64::MAX, |read| read.not_after_secs);
+                ClientCertificate::read(&root).map_or(u64::MAX, |certificate| certificate.not_after_secs);
             if root_expiry_secs >= now_secs {
                 roots.add(root).map_err(|_| invalid_file(&self.ca, "CA certificates"))?;
                 expiry_secs = expiry_secs.min(root_expiry_secs);
@@ -105,15 +105,15 @@ impl TlsFiles {
     }
 }
 
-fn invalid_file(path: &Path, what: &'static str) -> RemoteError {
-    RemoteError::File { path: path.to_owned(), what }
+fn invalid_file(path: &Path, expected: &'static str) -> RemoteError {
+    RemoteError::File { path: path.to_owned(), what: expected }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, RemoteError> {
     let invalid_file = || invalid_file(path, "certificates");
-    let all = CertificateDer::pem_file_iter(path).map_err(|_| invalid_file())?;
-    let all = all.collect::<Result<Vec<_>, _>>().map_err(|_| invalid_file())?;
-    if all.is_empty() { Err(invalid_file()) } else { Ok(all) }
+    let certs = CertificateDer::pem_file_iter(path).map_err(|_| invalid_file())?;
+    let certs = certs.collect::<Result<Vec<_>, _>>().map_err(|_| invalid_file())?;
+    if certs.is_empty() { Err(invalid_file()) } else { Ok(certs) }
 }
 
 impl Files {
@@ -124,23 +124,23 @@ impl Files {
         let read_again_at = Some(Instant::now() + TICK);
         let mut files =
             Self { pair: paths.read_pair()?, paths, stamps, read_again_at, ca_end_secs: u64::MAX };
-        let found = files.read(now_secs);
-        match found.trouble {
-            Some(trouble) if !matches!(trouble, RemoteError::CaEnded { .. }) => Err(trouble),
-            _ => Ok((files, found)),
+        let loaded = files.read(now_secs);
+        match loaded.trouble {
+            Some(error) if !matches!(error, RemoteError::CaEnded { .. }) => Err(error),
+            _ => Ok((files, loaded)),
         }
     }
 
     /// Reloads the files if they may have changed.
     pub(super) fn reload_if_changed(&mut self, now_secs: u64) -> Option<LoadedFiles> {
         let stamps = self.paths.stamps();
-        let is_other = stamps != self.stamps;
-        let is_due = self.read_again_at.is_some_and(|at| at <= Instant::now());
-        if !is_other && !is_due && now_secs <= self.ca_end_secs {
+        let has_changed = stamps != self.stamps;
+        let is_due = self.read_again_at.is_some_and(|deadline| deadline <= Instant::now());
+        if !has_changed && !is_due && now_secs <= self.ca_end_secs {
             return None;
         }
         self.stamps = stamps;
-        self.read_again_at = is_other.then(|| Instant::now() + TICK);
+        self.read_again_at = has_changed.then(|| Instant::now() + TICK);
         Some(self.read(now_secs))
     }
 
@@ -153,7 +153,7 @@ impl Files {
                 present: Some(Arc::new(ClientTrust { verifier })),
                 trouble: pair.err(),
             },
-            Err(trouble) => LoadedFiles { present: None, trouble: Some(trouble) },
+            Err(error) => LoadedFiles { present: None, trouble: Some(error) },
         }
     }
 

@@ -78,12 +78,12 @@ impl Socket {
 }
 
 impl Listener {
-    async fn listen(&mut self, name: &str, wanted: Option<SocketAddr>) {
+    async fn listen(&mut self, name: &str, desired: Option<SocketAddr>) {
         let previous = self.problem.take();
-        if self.socket.as_ref().map(|socket| socket.addr) == wanted {
+        if self.socket.as_ref().map(|socket| socket.addr) == desired {
             return;
         }
-        let Some(addr) = wanted else {
+        let Some(addr) = desired else {
             self.socket = None;
             tracing::info!("{name} is closed");
             return;
@@ -101,17 +101,17 @@ impl Listener {
     /// Binds a new address. On failure the old one stays open, so that a remote admin can undo a
     /// mistake.
     async fn move_to(&mut self, addr: SocketAddr) -> io::Result<()> {
-        let mut bound = Socket::bind(addr).await;
-        let is_in_use = bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        let mut socket = Socket::bind(addr).await;
+        let is_in_use = socket.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
         // The old socket itself may conflict with the new one if either address is a wildcard.
         if let Some(old) = self.socket.take_if(|old| is_in_use && old.addr.port() == addr.port()) {
             drop(old.listener);
-            bound = Socket::bind(addr).await;
-            if bound.is_err() {
+            socket = Socket::bind(addr).await;
+            if socket.is_err() {
                 self.socket = Some(Socket { listener: TcpListener::bind(old.addr).await?, ..old });
             }
         }
-        self.socket = Some(bound?);
+        self.socket = Some(socket?);
         Ok(())
     }
 }
@@ -173,9 +173,9 @@ impl Port {
         self.dns_addr = settings.api.dns.resolve(&settings.node_addr);
         self.load_pair(manager.as_deref(), settings.revision);
         let names = [&self.host_names, settings.api.names.as_slice()].concat();
-        let port = |socket: &Socket| ApiPort { addr: socket.addr, names: names.clone() };
-        self.status.port = self.socket().map(port);
-        self.status.consul = self.consul_socket().map(port);
+        let to_port = |socket: &Socket| ApiPort { addr: socket.addr, names: names.clone() };
+        self.status.port = self.socket().map(to_port);
+        self.status.consul = self.consul_socket().map(to_port);
         let is_open = self.status.port.is_some() || self.status.consul.is_some();
         match manager.filter(|_| settings.lacks_root && is_open) {
             Some(manager) => self.create_root(manager),
@@ -185,14 +185,14 @@ impl Port {
     }
 
     async fn listen_for_consul(&mut self, settings: &NodeSettings) {
-        let wanted = settings.api.consul.resolve(&settings.node_addr);
-        self.consul.listen("the port for Consul's API", wanted.unwrap_or_default()).await;
+        let desired = settings.api.consul.resolve(&settings.node_addr);
+        self.consul.listen("the port for Consul's API", desired.unwrap_or_default()).await;
         // An old socket that stays open after a failed move keeps its protocol.
         if self.consul.problem.is_none() {
             self.status.is_consul_plain = settings.api.consul.is_plain;
         }
         self.status.consul_problem =
-            wanted.err().map(|error| error.to_string()).or_else(|| self.consul.problem.clone());
+            desired.err().map(|error| error.to_string()).or_else(|| self.consul.problem.clone());
     }
 
     fn load_pair(&mut self, manager: Option<&Manager>, revision: u64) {

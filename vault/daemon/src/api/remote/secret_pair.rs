@@ -51,13 +51,13 @@ pub(super) fn earlier(
     [chain, key]: [ObjectId; 2],
 ) -> Option<Arc<CertifiedKey>> {
     let versions = |id| {
-        let all = state.secrets().get(id).into_iter().flat_map(|secret| {
+        let readable = state.secrets().get(id).into_iter().flat_map(|secret| {
             secret.versions.iter().rev().filter(|version| {
                 version.number <= secret.current()
                     && state.is_readable(secret, version, manager.now())
             })
         });
-        all.take(FALLBACK_VERSIONS_MAX).map(move |version| (id, version))
+        readable.take(FALLBACK_VERSIONS_MAX).map(move |version| (id, version))
     };
     versions(chain).find_map(|chain| versions(key).find_map(|key| load(manager, chain, key).ok()))
 }
@@ -67,20 +67,20 @@ fn load(
     chain: (ObjectId, &Version),
     key: (ObjectId, &Version),
 ) -> Result<Arc<CertifiedKey>, PairError> {
-    let open = |(id, version): (ObjectId, &Version)| {
+    let decrypt = |(id, version): (ObjectId, &Version)| {
         if version.sealed.value_len() > PEM_BYTES_MAX {
             return Err(PairError::TooLarge);
         }
         Ok(manager.open_version(Class::Secret, id, version)?)
     };
-    let chain = open(chain)?;
+    let chain = decrypt(chain)?;
     let validity = Validity::of_first(chain.expose()).ok_or(PairError::Chain)?;
     if !(validity.not_before_secs..=validity.not_after_secs).contains(&manager.wall_time().secs()) {
         return Err(PairError::Validity);
     }
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.expose()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(PairError::Chain)?;
-    let key = PrivateKeyDer::from_pem_slice(open(key)?.expose()).map_err(|_| PairError::Key)?;
+    let key = PrivateKeyDer::from_pem_slice(decrypt(key)?.expose()).map_err(|_| PairError::Key)?;
     match CertifiedKey::from_der(chain, key, &coffer_tls::provider()) {
         Ok(pair) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(PairError::Mismatch),

@@ -25,12 +25,12 @@ pub(super) enum RingError {
 /// Fetches a key from the first peer that has it.
 pub(super) async fn fetch(
     manager: &Manager,
-    meant: (Epoch, Option<KeyDigest>),
+    expected: (Epoch, Option<KeyDigest>),
 ) -> Result<(), RingError> {
     for peer in manager.peers() {
         let call = client::peers::keyring(manager.dialer(), peer.id.as_str());
         if let Ok(Ok(keys)) = timeout(Duration::from_millis(FORWARD_MS_MAX), call).await
-            && manager.keys().import_matching(&keys, meant)?
+            && manager.keys().import_matching(&keys, expected)?
         {
             return Ok(());
         }

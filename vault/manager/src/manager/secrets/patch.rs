@@ -27,8 +27,8 @@ impl Manager {
             let rights = self.rights(&state, &context);
             let object =
                 rights.find_secret(&state, class, &patch.reference).map_err(CallError::from)?;
-            let need = RequiredRight::new(Verb::Write, class, object.name.shared());
-            rights.require(&need).map_err(|denied| CallError::Refused(denied.into()))?;
+            let required = RequiredRight::new(Verb::Write, class, object.name.shared());
+            rights.require(&required).map_err(|denied| CallError::Refused(denied.into()))?;
             if patch.expected.is_none() {
                 state.allow_unconditional(class, object).map_err(CallError::from)?;
             }

@@ -31,7 +31,7 @@ impl Manager {
         schedule: &Schedule,
     ) -> Result<NewVersion, AccessError> {
         let mut value =
-            Plaintext::new(password::generate(schedule.length, |to| entropy::fill(to)).to_vec());
+            Plaintext::new(password::generate(schedule.length, |buffer| entropy::fill(buffer)).to_vec());
         let object = secret.current_version().filter(|current| current.form.is_object());
         if let Some(current) = object {
             let current = self.open_version(Class::Secret, secret.id, current)?;

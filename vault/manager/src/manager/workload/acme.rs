@@ -28,11 +28,11 @@ pub(super) struct SeenNonces(Mutex<BTreeMap<ObjectId, SpentNonces<ACCOUNT_NONCES
 
 impl SeenNonces {
     fn spend(&self, state: &State, account: ObjectId, nonce: Nonce) -> Result<(), Problem> {
-        let mut seen = self.0.lock();
-        if seen.len() > 2 * state.acme().accounts().len() {
-            seen.retain(|id, _| state.acme().account(*id).is_some());
+        let mut spent = self.0.lock();
+        if spent.len() > 2 * state.acme().accounts().len() {
+            spent.retain(|id, _| state.acme().account(*id).is_some());
         }
-        seen.entry(account).or_default().spend(nonce, state.time_history().hold.is_some())
+        spent.entry(account).or_default().spend(nonce, state.time_history().hold.is_some())
     }
 }
 
@@ -107,8 +107,8 @@ impl Manager {
         let address = context.actor.as_ref().and_then(|actor| actor.address);
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         let client = format!("account {account} at {address}");
-        let open = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
-        let (step, binding) = match state.plan_acme(&sender, new_id(), now, open)? {
+        let open_key = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
+        let (step, binding) = match state.plan_acme(&sender, new_id(), now, open_key)? {
             AcmePlan::Reply(reply) => return Ok(reply),
             AcmePlan::Change(step) => (step, None),
             AcmePlan::Register(step, binding) => (step, Some(binding)),
@@ -150,7 +150,7 @@ impl Manager {
             step,
         };
         Ok(match (self.propose_acme(&state, change).await?, binding) {
-            (AcmeReply::Account(new), Some(binding)) => AcmeReply::NewAccount(new, binding),
+            (AcmeReply::Account(account), Some(binding)) => AcmeReply::NewAccount(account, binding),
             (reply, _) => reply,
         })
     }
@@ -183,10 +183,10 @@ impl Manager {
         action: AcmeAction,
     ) -> Result<(), CallError> {
         let action = Action::Acme(action);
-        let turn = self.turns.take(payer, state.cost(&action)).await;
-        let acted = self.act(action).await;
-        turn.finish();
-        acted.map(drop)
+        let slot = self.turns.take(payer, state.cost(&action)).await;
+        let result = self.act(action).await;
+        slot.finish();
+        result.map(drop)
     }
 
     /// Applies the narrowest limit first, so that refused requests do not use up a wider one.
@@ -202,7 +202,7 @@ impl Manager {
         }
         self.count(RateLimitKind::AcmeKey, LimitKey::Identity(key))?;
         let creator = state.acme().key(key).and_then(|key| key.creator.as_ref());
-        let creator = creator.map(|one| LimitKey::Identity(one.id));
+        let creator = creator.map(|creator| LimitKey::Identity(creator.id));
         creator.map_or(Ok(()), |creator| self.count(RateLimitKind::AcmeCreator, creator))
     }
 }

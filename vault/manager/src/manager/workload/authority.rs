@@ -65,8 +65,8 @@ impl Manager {
         change: &CaChange,
     ) -> Result<Option<CertAction>, CertError> {
         let current = state.workload().authority.as_deref();
-        let (phase, version) = current.map_or((Phase::Stable, 0), |one| (one.phase, one.version));
-        let refuse = |why: &str| Err(invalid(format!("{why}; see: coffer cert ca")).into());
+        let (phase, version) = current.map_or((Phase::Stable, 0), |authority| (authority.phase, authority.version));
+        let refuse = |reason: &str| Err(invalid(format!("{reason}; see: coffer cert ca")).into());
         let new = match (change, phase) {
             (CaChange::Create, _) if current.is_some() => return Ok(None),
             (CaChange::Signer, _) if current.is_some() => self.new_signer(state)?,
@@ -223,12 +223,12 @@ impl Manager {
         let authority = authority_of(&state)?;
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
-        if let Some((_, lists)) = cached.as_ref().filter(|(known, _)| *known == stamp) {
+        if let Some((_, lists)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp) {
             return Ok(Arc::clone(lists));
         }
-        let open =
+        let open_signer =
             |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
-        let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca, now)).map(open);
+        let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca, now)).map(open_signer);
         let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
         blocking_or_never(move || {
             let mut lists = Vec::new();
@@ -268,9 +268,9 @@ fn require_renewable(
             Some((request.holder_name(), signer.refusal(&leaf_plan(record, &terms), &any_key)?))
         }))
     })?;
-    let Some((holder, why)) = refused else { return Ok(()) };
+    let Some((holder, reason)) = refused else { return Ok(()) };
     Err(invalid(format!(
-        "this CA could not renew the certificate of {holder}: {why}. Change that service's --cert first"
+        "this CA could not renew the certificate of {holder}: {reason}. Change that service's --cert first"
     )).into())
 }
 

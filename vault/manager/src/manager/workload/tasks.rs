@@ -86,34 +86,34 @@ impl Manager {
     async fn try_task_certificate(
         &self,
         node: NodeId,
-        mut asked: TaskCertificateRequest,
+        mut params: TaskCertificateRequest,
     ) -> Result<TaskCertificate, CertError> {
-        let plan = |state: &State, asked: &_| {
-            state.plan_task_certificate(node, asked, self.wall_time().secs())
+        let plan = |state: &State, params: &_| {
+            state.plan_task_certificate(node, params, self.wall_time().secs())
         };
         let mut state = self.workload_view().await?.state;
         let mut leaf = None;
-        match plan(&state, &asked)? {
+        match plan(&state, &params)? {
             TaskCertificatePlan::Sign(request) => {
-                let _turn = self.team_turn(&request).await;
-                let csr = Csr::parse(&asked.csr).map_err(invalid)?;
+                let _permit = self.team_turn(&request).await;
+                let csr = Csr::parse(&params.csr).map_err(invalid)?;
                 let signed = self.sign_certificate(&state, &request, &csr.key)?;
-                (asked.held, leaf) = (Some(signed.record.serial), Some(signed.leaf));
+                (params.held, leaf) = (Some(signed.record.serial), Some(signed.leaf));
                 state = self.commit(CertAction::Record(Box::new(signed.record), None)).await?;
             }
             TaskCertificatePlan::Generate(request, _) => {
                 let renewing = self.signing.renewing.of(request.holder.service(), Default::default);
-                let _alone = renewing.lock().await;
+                let _guard = renewing.lock().await;
                 state = self.consensus.view().state;
-                if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &asked)? {
-                    let _turn = self.team_turn(&request).await;
+                if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &params)? {
+                    let _permit = self.team_turn(&request).await;
                     state = self.commit(self.generate_shared(&state, &request, key_type)?).await?;
                 }
             }
             TaskCertificatePlan::Keep(_) | TaskCertificatePlan::Share(..) => {}
         }
         // Plan again, so that the response is valid as of the revision that it carries.
-        self.respond(&state, plan(&state, &asked)?, leaf.as_deref())
+        self.respond(&state, plan(&state, &params)?, leaf.as_deref())
     }
 
     async fn team_turn(&self, request: &CertificateRequest) -> Option<OwnedSemaphorePermit> {
@@ -174,7 +174,7 @@ impl Manager {
         reports: Vec<TaskCertificateReport>,
     ) -> Result<(), CertError> {
         let state = self.read().await?.state;
-        let new = reports.into_iter().filter_map(|one| state.filter_certificate_report(node, one));
+        let new = reports.into_iter().filter_map(|report| state.filter_certificate_report(node, report));
         let new: Vec<_> = new.collect();
         drop(state);
         if !new.is_empty() {

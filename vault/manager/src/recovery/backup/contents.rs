@@ -96,17 +96,17 @@ pub async fn save(
 
 /// Builds the header fields that derive from the state. The caller fills in the node and the time.
 fn header_of(cluster: &Cluster, state: &State) -> Header {
-    let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Header {
         cluster: cluster.id,
         node: coffer_core::id::NodeId::from_entropy([0; 17]),
         recovery_epoch: 0,
         index: state.index(),
         taken_at: state.clock(),
-        secrets: count(state.of_class(Class::Secret).len()),
-        configs: count(state.of_class(Class::Config).len()),
-        services: count(state.services().len()),
-        nodes: count(state.nodes().count()),
+        secrets: to_u64(state.of_class(Class::Secret).len()),
+        configs: to_u64(state.of_class(Class::Config).len()),
+        services: to_u64(state.services().len()),
+        nodes: to_u64(state.nodes().count()),
     }
 }
 
@@ -132,19 +132,19 @@ pub fn read_header(file: impl Read, key: Key) -> Result<Header, OpenError> {
 pub fn open(file: impl Read, key: Key) -> Result<Contents, OpenError> {
     let (mut reader, header) = Reader::start(key.open(file)?)?;
     let keyring = Keyring::from_body(&reader.keyring()?)?;
-    let mut parts = ViewReader::default();
+    let mut view_reader = ViewReader::default();
     loop {
         let offset = reader.offset();
         let Some(record) = reader.record()? else { break };
-        parts.take(&record).map_err(|source| OpenError::Record { offset, source })?;
+        view_reader.take(&record).map_err(|source| OpenError::Record { offset, source })?;
     }
-    let view = parts.finish()?;
+    let view = view_reader.finish()?;
     let cluster = view.state.cluster().ok_or(OpenError::Header)?;
     let node = header.node;
     let recovery_epoch = header.recovery_epoch;
     let taken_at = header.taken_at;
-    let found = Header { node, recovery_epoch, taken_at, ..header_of(cluster, &view.state) };
-    if found != header {
+    let expected = Header { node, recovery_epoch, taken_at, ..header_of(cluster, &view.state) };
+    if expected != header {
         return Err(OpenError::Header);
     }
     let values = open_all(cluster, &view.state, &keyring)?;
@@ -153,16 +153,16 @@ pub fn open(file: impl Read, key: Key) -> Result<Contents, OpenError> {
 
 /// Decrypts every sealed value once and returns the count.
 fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, OpenError> {
-    let mut values = 0;
-    let mut open = |context: &SealContext, sealed: &Sealed| {
-        let refused = || OpenError::Value { epoch: sealed.epoch.0 };
-        let key = keyring.key(sealed.epoch).ok_or_else(refused)?;
-        seal::open(key, context, sealed).map_err(|_| refused())?;
-        values += 1;
+    let mut count = 0;
+    let mut verify = |context: &SealContext, sealed: &Sealed| {
+        let value_error = || OpenError::Value { epoch: sealed.epoch.0 };
+        let key = keyring.key(sealed.epoch).ok_or_else(value_error)?;
+        seal::open(key, context, sealed).map_err(|_| value_error())?;
+        count += 1;
         Ok::<_, OpenError>(())
     };
     for (_, context, sealed) in state.own_sealed() {
-        open(&context, sealed)?;
+        verify(&context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {
         for object in state.with_deleted(class) {
@@ -171,9 +171,9 @@ fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, 
                 let number = version.number;
                 let context =
                     SealContext { cluster: cluster.id, kind, object: object.id, version: number };
-                open(&context, &version.sealed)?;
+                verify(&context, &version.sealed)?;
             }
         }
     }
-    Ok(values)
+    Ok(count)
 }

@@ -95,11 +95,11 @@ fn passphrase(bytes: &[u8]) -> Option<SecretString> {
 
 impl Lock {
     /// Creates a lock from either recipient public keys or a passphrase. Fails if both are given.
-    pub fn new(recipients: &[String], typed: &Zeroizing<Vec<u8>>) -> Result<Self, LockError> {
-        match (recipients.len(), typed.len()) {
+    pub fn new(recipients: &[String], phrase: &Zeroizing<Vec<u8>>) -> Result<Self, LockError> {
+        match (recipients.len(), phrase.len()) {
             (0, 0) => Err(LockError::Nothing),
             (0, length) if length < PASSPHRASE_BYTES_MIN => Err(LockError::Short),
-            (0, _) => passphrase(typed).map(Self::Passphrase).ok_or(LockError::NotText),
+            (0, _) => passphrase(phrase).map(Self::Passphrase).ok_or(LockError::NotText),
             (count, _) if count > BACKUP_RECIPIENTS_MAX => Err(LockError::TooMany { count }),
             (_, 0) => {
                 let parsed = (1..).zip(recipients).map(|(number, text)| {
@@ -115,9 +115,9 @@ impl Lock {
     pub(super) fn seal<W: Write>(self, out: W) -> io::Result<age::stream::StreamWriter<W>> {
         let encryptor = match self {
             Self::Recipients(recipients) => {
-                let recipients = recipients.iter().map(|one| {
-                    let one: &dyn Recipient = one.as_ref();
-                    one
+                let recipients = recipients.iter().map(|recipient| {
+                    let recipient: &dyn Recipient = recipient.as_ref();
+                    recipient
                 });
                 Encryptor::with_recipients(recipients)
             }
@@ -141,27 +141,27 @@ impl Key {
     /// are given.
     pub fn new(
         identity: &Zeroizing<Vec<u8>>,
-        typed: &Zeroizing<Vec<u8>>,
+        phrase: &Zeroizing<Vec<u8>>,
     ) -> Result<Self, KeyError> {
-        match (identity.is_empty(), typed.is_empty()) {
+        match (identity.is_empty(), phrase.is_empty()) {
             (true, true) => Err(KeyError::Nothing),
             (false, false) => Err(KeyError::Both),
-            (true, false) => passphrase(typed).map(Self::Passphrase).ok_or(KeyError::NotText),
+            (true, false) => passphrase(phrase).map(Self::Passphrase).ok_or(KeyError::NotText),
             (false, true) => {
-                let read = IdentityFile::from_buffer(identity.as_slice());
-                let read = read.map_err(|_| KeyError::Identity)?;
-                let all = read.into_identities().map_err(|_| KeyError::Identity)?;
-                if all.is_empty() { Err(KeyError::Identity) } else { Ok(Self::Identities(all)) }
+                let file = IdentityFile::from_buffer(identity.as_slice());
+                let file = file.map_err(|_| KeyError::Identity)?;
+                let identities = file.into_identities().map_err(|_| KeyError::Identity)?;
+                if identities.is_empty() { Err(KeyError::Identity) } else { Ok(Self::Identities(identities)) }
             }
         }
     }
 
     /// Returns a reader that decrypts the file.
     pub(super) fn open<R: Read>(self, file: R) -> Result<DecryptingReader<R>, UnlockError> {
-        let left = Rc::new(Cell::new(START_BYTES_MAX));
-        let file = BufReader::new(LimitedReader { file, left: Rc::clone(&left) });
+        let remaining = Rc::new(Cell::new(START_BYTES_MAX));
+        let file = BufReader::new(LimitedReader { file, left: Rc::clone(&remaining) });
         let decryptor = Decryptor::new_buffered(file).map_err(|error| unlock_error(&error))?;
-        left.set(u64::MAX);
+        remaining.set(u64::MAX);
         let opened = match self {
             Self::Identities(_) if decryptor.is_scrypt() => {
                 return Err(UnlockError::NeedsPassphrase);
@@ -169,9 +169,9 @@ impl Key {
             Self::Passphrase(_) if !decryptor.is_scrypt() => {
                 return Err(UnlockError::NeedsIdentity);
             }
-            Self::Identities(all) => decryptor.decrypt(all.iter().map(|one| {
-                let one: &dyn Identity = one.as_ref();
-                one
+            Self::Identities(identities) => decryptor.decrypt(identities.iter().map(|identity| {
+                let identity: &dyn Identity = identity.as_ref();
+                identity
             })),
             Self::Passphrase(passphrase) => {
                 let mut identity = age::scrypt::Identity::new(passphrase);
@@ -190,13 +190,13 @@ pub(super) struct LimitedReader<R> {
 }
 
 impl<R: Read> Read for LimitedReader<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let left = self.left.get();
-        let read = self.file.by_ref().take(left).read(into)?;
-        if left != u64::MAX {
-            self.left.set(left.saturating_sub(u64::try_from(read).unwrap_or(u64::MAX)));
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let remaining = self.left.get();
+        let bytes_read = self.file.by_ref().take(remaining).read(buffer)?;
+        if remaining != u64::MAX {
+            self.left.set(remaining.saturating_sub(u64::try_from(bytes_read).unwrap_or(u64::MAX)));
         }
-        Ok(read)
+        Ok(bytes_read)
     }
 }
 

@@ -94,18 +94,18 @@ impl Header {
         if bytes.len() != HEADER_BYTES {
             return None;
         }
-        let text = |at: usize| std::str::from_utf8(&bytes[at..at + 25]).ok();
-        let number = |place: usize| u64::from_le_bytes(array(bytes, 54 + 8 * place));
+        let text_at = |offset: usize| std::str::from_utf8(&bytes[offset..offset + 25]).ok();
+        let number_at = |index: usize| u64::from_le_bytes(array(bytes, 54 + 8 * index));
         Some(Self {
-            cluster: ClusterId::parse(text(0)?).ok()?,
-            node: NodeId::parse(text(25)?).ok()?,
+            cluster: ClusterId::parse(text_at(0)?).ok()?,
+            node: NodeId::parse(text_at(25)?).ok()?,
             recovery_epoch: u32::from_le_bytes(array(bytes, 50)),
-            index: number(0),
-            taken_at: Timestamp::from_nanos(number(1)),
-            secrets: number(2),
-            configs: number(3),
-            services: number(4),
-            nodes: number(5),
+            index: number_at(0),
+            taken_at: Timestamp::from_nanos(number_at(1)),
+            secrets: number_at(2),
+            configs: number_at(3),
+            services: number_at(4),
+            nodes: number_at(5),
         })
     }
 }
@@ -176,9 +176,9 @@ impl<R: Read> Reader<R> {
         if !reader.take(HEAD_BYTES, &mut head)? || head[..8] != *MAGIC {
             return Err(FormatError::NotABackup);
         }
-        let found = u16::from_le_bytes(array(&head, 8));
-        if found != VERSION {
-            return Err(FormatError::Version { found });
+        let version = u16::from_le_bytes(array(&head, 8));
+        if version != VERSION {
+            return Err(FormatError::Version { found: version });
         }
         if head[10..] != [0; 2] {
             return Err(FormatError::Order { offset: 10 });
@@ -200,7 +200,7 @@ impl<R: Read> Reader<R> {
     /// it.
     pub(super) fn record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
         let offset = self.bytes;
-        let before = self.digest.clone();
+        let digest = self.digest.clone();
         let (kind, bytes) = self.part()?;
         match kind {
             RECORD => {
@@ -208,11 +208,11 @@ impl<R: Read> Reader<R> {
                 Ok(Some(bytes))
             }
             END => {
-                let fits = bytes.len() == END_BYTES
+                let is_valid = bytes.len() == END_BYTES
                     && u64::from_le_bytes(array(&bytes, 0)) == self.records
                     && u64::from_le_bytes(array(&bytes, 8)) == offset
-                    && bytes[16..] == *before.finish().as_ref();
-                if !fits {
+                    && bytes[16..] == *digest.finish().as_ref();
+                if !is_valid {
                     let reason = "the end marker does not match the preceding data";
                     return Err(FormatError::Content { offset, reason });
                 }
@@ -251,18 +251,18 @@ impl<R: Read> Reader<R> {
 
     /// Reads `count` bytes, and returns `false` if there are fewer. Memory is only allocated for
     /// bytes that actually arrive.
-    fn take(&mut self, count: usize, into: &mut Vec<u8>) -> Result<bool, FormatError> {
-        let read = self.input.by_ref().take(as_u64(count)).read_to_end(into);
+    fn take(&mut self, count: usize, buffer: &mut Vec<u8>) -> Result<bool, FormatError> {
+        let bytes_read = self.input.by_ref().take(as_u64(count)).read_to_end(buffer);
         let offset = self.bytes;
-        let read = read.map_err(|source| match source.kind() {
+        let bytes_read = bytes_read.map_err(|source| match source.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 FormatError::Damaged { offset, source }
             }
             _ => FormatError::Io(source),
         })?;
-        self.digest.update(into);
-        self.bytes += as_u64(read);
-        Ok(read == count)
+        self.digest.update(buffer);
+        self.bytes += as_u64(bytes_read);
+        Ok(bytes_read == count)
     }
 }
 

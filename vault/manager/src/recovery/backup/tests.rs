@@ -94,19 +94,19 @@ fn format_round_trips_and_matches_golden_file() {
     let records = vec![b"one".to_vec(), Vec::new(), b"three".to_vec()];
     let bytes = plain(&records);
     coffer_testkit::assert_golden("backup", &bytes);
-    let (found, keyring, back) = read(bytes.as_slice()).unwrap();
-    assert_eq!((found, keyring.as_slice(), back), (header(), b"keys".as_slice(), records));
+    let (decoded_header, keyring, decoded_records) = read(bytes.as_slice()).unwrap();
+    assert_eq!((decoded_header, keyring.as_slice(), decoded_records), (header(), b"keys".as_slice(), records));
 }
 
 // Covers case 70 in docs/attacks.md.
 #[test]
 fn corrupted_plaintext_is_rejected() {
     let bytes = plain(&[b"one".to_vec(), b"two".to_vec()]);
-    for at in 0..bytes.len() {
+    for offset in 0..bytes.len() {
         let mut altered = bytes.clone();
-        altered[at] ^= 1;
-        assert!(read(altered.as_slice()).is_err(), "byte {at}");
-        assert!(read(&bytes[..at]).is_err(), "cut at {at}");
+        altered[offset] ^= 1;
+        assert!(read(altered.as_slice()).is_err(), "byte {offset}");
+        assert!(read(&bytes[..offset]).is_err(), "cut at {offset}");
     }
     let longer = [bytes.as_slice(), &[0]].concat();
     assert!(matches!(read(longer.as_slice()), Err(FormatError::Content { .. })));
@@ -115,14 +115,14 @@ fn corrupted_plaintext_is_rejected() {
 // Covers case 70 in docs/attacks.md.
 #[test]
 fn reordered_or_missing_records_are_rejected() {
-    let one = plain(&[b"one".to_vec(), b"two".to_vec()]);
-    let two = plain(&[b"one".to_vec()]);
+    let original = plain(&[b"one".to_vec(), b"two".to_vec()]);
+    let shorter = plain(&[b"one".to_vec()]);
     let swapped = plain(&[b"two".to_vec(), b"one".to_vec()]);
-    let end = one.len() - 53;
+    let end = original.len() - 53;
     let with_end_of = |body: &[u8], other: &[u8]| [body, &other[other.len() - 53..]].concat();
-    read(with_end_of(&swapped[..end], &one).as_slice()).unwrap_err();
-    read(with_end_of(&one[..end], &two).as_slice()).unwrap_err();
-    read(with_end_of(&one[..end], &one).as_slice()).unwrap();
+    read(with_end_of(&swapped[..end], &original).as_slice()).unwrap_err();
+    read(with_end_of(&original[..end], &shorter).as_slice()).unwrap_err();
+    read(with_end_of(&original[..end], &original).as_slice()).unwrap();
 }
 
 #[test]
@@ -141,11 +141,11 @@ fn truncated_backup_is_rejected() {
     let (key, recipient) = identity();
     let file = sealed(&recipient, &plain(&three_pieces()));
     assert_eq!(open(&key, &file), Ok(()));
-    let pieces = (0..file.len()).step_by(64 << 10);
-    let start = pieces.clone().next().unwrap()..400;
-    let near = pieces.flat_map(|at| at.saturating_sub(40)..(at + 260).min(file.len()));
-    for at in start.chain(near).chain(file.len() - 100..file.len()) {
-        assert!(open(&key, &file[..at]).is_err(), "cut at {at}");
+    let boundaries = (0..file.len()).step_by(64 << 10);
+    let start = boundaries.clone().next().unwrap()..400;
+    let near_boundaries = boundaries.flat_map(|offset| offset.saturating_sub(40)..(offset + 260).min(file.len()));
+    for offset in start.chain(near_boundaries).chain(file.len() - 100..file.len()) {
+        assert!(open(&key, &file[..offset]).is_err(), "cut at {offset}");
     }
 }
 
@@ -155,24 +155,24 @@ fn tampered_chunks_are_rejected() {
     let (key, recipient) = identity();
     let text = plain(&three_pieces());
     let file = sealed(&recipient, &text);
-    let last = (text.len() % (64 << 10)) + 16;
-    let body = file.len() - last - PIECE * (text.len() >> 16);
-    let piece = |n: usize| &file[body + n * PIECE..body + (n + 1) * PIECE];
-    let rest = &file[body + 3 * PIECE..];
-    assert_eq!(open(&key, &[&file[..body], piece(0), piece(1), piece(2), rest].concat()), Ok(()));
-    for (what, altered) in [
-        ("swapped", [&file[..body], piece(1), piece(0), piece(2), rest].concat()),
-        ("left out", [&file[..body], piece(0), piece(2), rest].concat()),
-        ("doubled", [&file[..body], piece(0), piece(0), piece(1), piece(2), rest].concat()),
+    let last_len = (text.len() % (64 << 10)) + 16;
+    let body_start = file.len() - last_len - PIECE * (text.len() >> 16);
+    let chunk = |n: usize| &file[body_start + n * PIECE..body_start + (n + 1) * PIECE];
+    let rest = &file[body_start + 3 * PIECE..];
+    assert_eq!(open(&key, &[&file[..body_start], chunk(0), chunk(1), chunk(2), rest].concat()), Ok(()));
+    for (case, altered) in [
+        ("swapped", [&file[..body_start], chunk(1), chunk(0), chunk(2), rest].concat()),
+        ("left out", [&file[..body_start], chunk(0), chunk(2), rest].concat()),
+        ("doubled", [&file[..body_start], chunk(0), chunk(0), chunk(1), chunk(2), rest].concat()),
         ("one extra byte", [file.as_slice(), &[0]].concat()),
         ("a second file appended", [file.as_slice(), file.as_slice()].concat()),
     ] {
-        assert!(open(&key, &altered).is_err(), "{what}");
+        assert!(open(&key, &altered).is_err(), "{case}");
     }
-    for at in (0..file.len()).step_by(997) {
+    for offset in (0..file.len()).step_by(997) {
         let mut altered = file.clone();
-        altered[at] ^= 1;
-        assert!(open(&key, &altered).is_err(), "byte {at}");
+        altered[offset] ^= 1;
+        assert!(open(&key, &altered).is_err(), "byte {offset}");
     }
 }
 
@@ -182,49 +182,49 @@ fn wrong_keys_and_foreign_files_give_specific_errors() {
     let (key, recipient) = identity();
     let (other, _) = identity();
     let file = sealed(&recipient, &plain(&[]));
-    let opened = |key: Key, file: &[u8]| key.open(file).err();
-    let with = |key: &Zeroizing<Vec<u8>>| Key::new(key, &none()).ok().unwrap();
-    assert!(matches!(opened(with(&other), &file), Some(UnlockError::WrongKey)));
-    assert!(matches!(opened(with(&key), b"no such file"), Some(UnlockError::NotAge)));
-    assert!(matches!(opened(with(&key), b""), Some(UnlockError::NotAge)));
-    let typed = Zeroizing::new(b"a long passphrase".to_vec());
-    let typed = Key::new(&none(), &typed).ok().unwrap();
-    assert!(matches!(opened(typed, &file), Some(UnlockError::NeedsIdentity)));
+    let open_error = |key: Key, file: &[u8]| key.open(file).err();
+    let to_key = |key: &Zeroizing<Vec<u8>>| Key::new(key, &none()).ok().unwrap();
+    assert!(matches!(open_error(to_key(&other), &file), Some(UnlockError::WrongKey)));
+    assert!(matches!(open_error(to_key(&key), b"no such file"), Some(UnlockError::NotAge)));
+    assert!(matches!(open_error(to_key(&key), b""), Some(UnlockError::NotAge)));
+    let passphrase = Zeroizing::new(b"a long passphrase".to_vec());
+    let passphrase = Key::new(&none(), &passphrase).ok().unwrap();
+    assert!(matches!(open_error(passphrase, &file), Some(UnlockError::NeedsIdentity)));
     let foreign = sealed(&recipient, b"another text that was sealed for the same key");
     assert_eq!(
         open(&key, &foreign),
         Err("the file decrypts, but it is not a Coffer backup".to_owned())
     );
     let endless = [b"age-encryption.org/v1\n-> x ".as_slice(), &b"y".repeat(1 << 20)].concat();
-    assert!(matches!(opened(with(&key), &endless), Some(UnlockError::NotAge)));
+    assert!(matches!(open_error(to_key(&key), &endless), Some(UnlockError::NotAge)));
 }
 
 #[test]
 fn only_the_matching_passphrase_opens_a_backup() {
-    let typed = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
-    let lock = Lock::new(&[], &typed("a long passphrase")).ok().unwrap();
+    let to_bytes = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
+    let lock = Lock::new(&[], &to_bytes("a long passphrase")).ok().unwrap();
     let mut out = lock.seal(Vec::new()).unwrap();
     out.write_all(&plain(&[])).unwrap();
     let file = out.finish().unwrap();
-    let open = |text: &str| Key::new(&none(), &typed(text)).ok().unwrap().open(file.as_slice());
+    let open = |text: &str| Key::new(&none(), &to_bytes(text)).ok().unwrap().open(file.as_slice());
     read(open("a long passphrase").ok().unwrap()).unwrap();
     assert!(matches!(open("another passphrase").err(), Some(UnlockError::WrongKey)));
     let (key, _) = identity();
     let identity = Key::new(&key, &none()).ok().unwrap();
     assert!(matches!(identity.open(file.as_slice()).err(), Some(UnlockError::NeedsPassphrase)));
     // The work factor is in the first stanza, and is checked before any decryption.
-    let at = file.windows(4).position(|four| four == b" 18\n").unwrap();
+    let offset = file.windows(4).position(|window| window == b" 18\n").unwrap();
     let mut costly = file.clone();
-    costly[at + 1..at + 3].copy_from_slice(b"30");
+    costly[offset + 1..offset + 3].copy_from_slice(b"30");
     let costly =
-        Key::new(&none(), &typed("a long passphrase")).ok().unwrap().open(costly.as_slice());
+        Key::new(&none(), &to_bytes("a long passphrase")).ok().unwrap().open(costly.as_slice());
     assert!(matches!(costly.err(), Some(UnlockError::Work { asked: 30 })));
 }
 
 #[test]
 fn encryption_requires_either_recipients_or_a_passphrase() {
     let (_, recipient) = identity();
-    let text = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
+    let to_bytes = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
     for (recipients, passphrase, expected) in [
         (vec![], "", LockError::Nothing),
         (vec![], "eleven byte", LockError::Short),
@@ -232,7 +232,7 @@ fn encryption_requires_either_recipients_or_a_passphrase() {
         (vec![recipient.clone(), "age1x".into()], "", LockError::Recipient { number: 2 }),
         (vec![recipient; 101], "", LockError::TooMany { count: 101 }),
     ] {
-        let refused = Lock::new(&recipients, &text(passphrase)).err();
+        let refused = Lock::new(&recipients, &to_bytes(passphrase)).err();
         assert_eq!(refused, Some(expected), "{recipients:?}");
     }
     let not_text = Zeroizing::new(vec![0xff; 12]);
@@ -242,9 +242,9 @@ fn encryption_requires_either_recipients_or_a_passphrase() {
 #[test]
 fn decryption_requires_either_an_identity_or_a_passphrase() {
     let (key, _) = identity();
-    let typed = Zeroizing::new(b"a long passphrase".to_vec());
+    let passphrase = Zeroizing::new(b"a long passphrase".to_vec());
     assert_eq!(Key::new(&none(), &none()).err(), Some(KeyError::Nothing));
-    assert_eq!(Key::new(&key, &typed).err(), Some(KeyError::Both));
+    assert_eq!(Key::new(&key, &passphrase).err(), Some(KeyError::Both));
     for wrong in ["AGE-SECRET-KEY-1X\n", "# a comment alone\n"] {
         let wrong = Zeroizing::new(wrong.as_bytes().to_vec());
         assert_eq!(Key::new(&wrong, &none()).err(), Some(KeyError::Identity));

@@ -17,7 +17,7 @@ const VERDICTS: [(Verdict, u32); 3] =
 
 pub(super) fn step_to(step: &RequestChange) -> stored::AccessRequestStep {
     let (id, step) = match step {
-        RequestChange::Open(id, wanted) => (id, access_request_step::Step::Open(wanted_to(wanted))),
+        RequestChange::Open(id, grant) => (id, access_request_step::Step::Open(wanted_to(grant))),
         RequestChange::Close(id, decision) => {
             (id, access_request_step::Step::Close(decision_to(decision)))
         }
@@ -28,7 +28,7 @@ pub(super) fn step_to(step: &RequestChange) -> stored::AccessRequestStep {
 pub(super) fn step_from(step: stored::AccessRequestStep) -> Result<RequestChange, CodecError> {
     let id = ObjectId::parse(&step.id)?;
     Ok(match step.step.ok_or(CodecError::UnknownAction)? {
-        access_request_step::Step::Open(wanted) => RequestChange::Open(id, wanted_from(wanted)?),
+        access_request_step::Step::Open(grant) => RequestChange::Open(id, wanted_from(grant)?),
         access_request_step::Step::Close(decision) => {
             RequestChange::Close(id, decision_from(decision)?)
         }
@@ -57,36 +57,36 @@ pub(in crate::codec) fn request_from(
     })
 }
 
-fn wanted_to(wanted: &RequestedGrant) -> stored::RequestedGrant {
+fn wanted_to(grant: &RequestedGrant) -> stored::RequestedGrant {
     stored::RequestedGrant {
-        subject: wanted.subject.to_string(),
-        role: wanted.role.to_string(),
-        names: wanted.names.to_string(),
-        duration_secs: wanted.duration_secs,
-        reason: wanted.reason.as_str().to_owned(),
+        subject: grant.subject.to_string(),
+        role: grant.role.to_string(),
+        names: grant.names.to_string(),
+        duration_secs: grant.duration_secs,
+        reason: grant.reason.as_str().to_owned(),
     }
 }
 
-fn wanted_from(wanted: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
+fn wanted_from(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
     Ok(RequestedGrant {
-        subject: subject_from(&wanted.subject)?,
-        role: Role::parse(&wanted.role).map_err(|_| CodecError::Range { field: "role" })?,
-        names: Names::parse(&wanted.names).map_err(|_| CodecError::Range { field: "names" })?,
-        duration_secs: wanted.duration_secs,
-        reason: Note::new(&wanted.reason),
+        subject: subject_from(&grant.subject)?,
+        role: Role::parse(&grant.role).map_err(|_| CodecError::Range { field: "role" })?,
+        names: Names::parse(&grant.names).map_err(|_| CodecError::Range { field: "names" })?,
+        duration_secs: grant.duration_secs,
+        reason: Note::new(&grant.reason),
     })
 }
 
 fn decision_to(decision: &Decision) -> stored::Decision {
-    let found = VERDICTS.into_iter().find(|(verdict, _)| *verdict == decision.verdict);
-    let by = decision.by.as_ref().map(ToString::to_string);
-    stored::Decision { verdict: found.expect("every verdict has a number").1, by }
+    let row = VERDICTS.into_iter().find(|(verdict, _)| *verdict == decision.verdict);
+    let decided_by = decision.by.as_ref().map(ToString::to_string);
+    stored::Decision { verdict: row.expect("every verdict has a number").1, by: decided_by }
 }
 
 fn decision_from(decision: stored::Decision) -> Result<Decision, CodecError> {
-    let found = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
+    let row = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
     Ok(Decision {
-        verdict: found.ok_or(CodecError::Range { field: "verdict" })?.0,
+        verdict: row.ok_or(CodecError::Range { field: "verdict" })?.0,
         by: decision.by.as_deref().map(subject_from).transpose()?,
     })
 }

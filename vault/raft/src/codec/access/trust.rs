@@ -37,7 +37,7 @@ pub(crate) fn restore_session(
 }
 
 pub(super) fn issuer_to(issuer: &Issuer) -> stored::Issuer {
-    let client =
+    let convert_client =
         |OidcClient { id, scopes, groups_claim }| stored::OidcClient { id, scopes, groups_claim };
     stored::Issuer {
         name: issuer.name.to_string(),
@@ -46,13 +46,13 @@ pub(super) fn issuer_to(issuer: &Issuer) -> stored::Issuer {
         keys: issuer.keys.as_ref().map(|keys| keys.to_json()),
         ca: issuer.ca.clone(),
         is_private: issuer.is_private,
-        client: issuer.client.clone().map(client),
+        client: issuer.client.clone().map(convert_client),
         audiences: issuer.audiences.clone(),
     }
 }
 
 pub(crate) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecError> {
-    let client =
+    let convert_client =
         |stored::OidcClient { id, scopes, groups_claim }| OidcClient { id, scopes, groups_claim };
     let keys = issuer.keys.map(|keys| KeySet::parse(keys.as_bytes()).map(Arc::new));
     Ok(Arc::new(Issuer {
@@ -62,7 +62,7 @@ pub(crate) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecEr
         keys: keys.transpose().map_err(|_| CodecError::Range { field: "keys" })?,
         ca: issuer.ca,
         is_private: issuer.is_private,
-        client: issuer.client.map(client),
+        client: issuer.client.map(convert_client),
         audiences: issuer.audiences,
     }))
 }
@@ -76,8 +76,8 @@ pub(super) fn login_from(text: &str) -> Result<JwtLogin, CodecError> {
 }
 
 pub(super) fn entry_to(entry: &JwtEntry) -> stored::JwtLogIn {
-    let newcomer = entry.newcomer.as_ref().map(|(name, id)| (name.to_string(), id.to_string()));
-    let (new_name, new_id) = newcomer.unwrap_or_default();
+    let new_identity = entry.newcomer.as_ref().map(|(name, id)| (name.to_string(), id.to_string()));
+    let (new_name, new_id) = new_identity.unwrap_or_default();
     stored::JwtLogIn {
         session: entry.session.bytes().to_vec(),
         login: entry.login.to_string(),
@@ -89,7 +89,7 @@ pub(super) fn entry_to(entry: &JwtEntry) -> stored::JwtLogIn {
 }
 
 pub(super) fn entry_from(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecError> {
-    let newcomer = match entry.new_name.as_str() {
+    let new_identity = match entry.new_name.as_str() {
         "" => None,
         name => Some((subject_from(name)?, ObjectId::parse(&entry.new_id)?)),
     };
@@ -98,7 +98,7 @@ pub(super) fn entry_from(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecError
         login: login_from(&entry.login)?,
         groups: subjects_from(&entry.groups)?,
         code: entry.code.map(|code| digest(&code).map(CodeDigest)).transpose()?,
-        newcomer,
+        newcomer: new_identity,
     })
 }
 
@@ -112,11 +112,11 @@ pub(super) fn token_to(token: &Token) -> stored::AccessToken {
 }
 
 pub(super) fn token_from(token: stored::AccessToken) -> Result<Token, CodecError> {
-    let from: Result<_, _> = token.from.iter().map(|network| Network::parse(network)).collect();
+    let networks: Result<_, _> = token.from.iter().map(|network| Network::parse(network)).collect();
     Ok(Token {
         digest: TokenDigest(digest(&token.digest)?),
         until: Timestamp::from_nanos(token.until),
-        from: from.map_err(|_| CodecError::Range { field: "network" })?,
+        from: networks.map_err(|_| CodecError::Range { field: "network" })?,
         used_at: token.used_at.map(Timestamp::from_nanos),
     })
 }

@@ -19,7 +19,7 @@ fn steps() -> Vec<(&'static str, Action)> {
     let id = ObjectId::from_entropy([7; 17]);
     let session = SessionKey::from_bytes([1; 32]);
     let code = CodeDigest([2; 32]);
-    let bound = |subject: &SubjectName, until| Binding {
+    let binding = |subject: &SubjectName, until| Binding {
         subject: subject.clone(),
         role: Role::Developer,
         names: Names::all(),
@@ -27,7 +27,7 @@ fn steps() -> Vec<(&'static str, Action)> {
     };
     let change = |code| IdentityChange {
         invite: Some(code),
-        grant: Some(bound(&alice, Timestamp::from_nanos(1 << 60))),
+        grant: Some(binding(&alice, Timestamp::from_nanos(1 << 60))),
         is_suspended: Some(false),
         until: Some(FOREVER),
         add_login: Some(Login::User(NodeId::from_entropy([2; 17]), 1000)),
@@ -48,8 +48,8 @@ fn steps() -> Vec<(&'static str, Action)> {
                 remove: Vec::new(),
             },
         ),
-        ("access-grant", PolicyChange::Grant(bound(&team, FOREVER))),
-        ("access-revoke", PolicyChange::Revoke(bound(&group, FOREVER))),
+        ("access-grant", PolicyChange::Grant(binding(&team, FOREVER))),
+        ("access-revoke", PolicyChange::Revoke(binding(&group, FOREVER))),
         ("access-logout", PolicyChange::Logout(SessionKey::from_bytes([9; 32]))),
         ("access-remove", PolicyChange::Remove(group)),
     ];
@@ -83,9 +83,9 @@ fn access_commands_round_trip_and_match_golden_bytes() {
 #[test]
 fn policy_is_restored_from_snapshot() {
     let mut state = State::default();
-    let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
+    let create_action = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     for (index, action) in
-        (1..).zip([created].into_iter().chain(steps().into_iter().map(|step| step.1)))
+        (1..).zip([create_action].into_iter().chain(steps().into_iter().map(|step| step.1)))
     {
         state.apply(
             index,
@@ -97,9 +97,9 @@ fn policy_is_restored_from_snapshot() {
                 action,
             },
         );
-        let mut restoring = StateBuilder::default();
-        records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
-        let restored = restoring.finish();
+        let mut builder = StateBuilder::default();
+        records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+        let restored = builder.finish();
         assert_eq!(
             (restored.policy(), restored.cluster()),
             (state.policy(), state.cluster()),
@@ -119,14 +119,14 @@ fn access_requests_and_batches_round_trip() {
     let role = Role::Reader;
     let names = Names::all();
     let reason = Note::new("why");
-    let wanted = RequestedGrant { subject: alice.clone(), role, names, duration_secs: 60, reason };
+    let grant = RequestedGrant { subject: alice.clone(), role, names, duration_secs: 60, reason };
     let decision = Decision { verdict: Verdict::Denied, by: Some(bob) };
     let batch = Batch {
         index: 7,
-        steps: vec![PolicyChange::Grant(wanted.binding(FOREVER)), PolicyChange::Remove(alice)],
+        steps: vec![PolicyChange::Grant(grant.binding(FOREVER)), PolicyChange::Remove(alice)],
     };
     for (name, step) in [
-        ("access-request", PolicyChange::Request(RequestChange::Open(id, wanted.clone()))),
+        ("access-request", PolicyChange::Request(RequestChange::Open(id, grant.clone()))),
         ("access-request-close", PolicyChange::Request(RequestChange::Close(id, decision.clone()))),
         ("access-apply", PolicyChange::Apply(batch)),
     ] {
@@ -139,14 +139,14 @@ fn access_requests_and_batches_round_trip() {
     }
     let mut policy = Policy::empty();
     let until = Timestamp::from_nanos(9);
-    policy.put_request(AccessRequest { id, requester, wanted, until, decision: Some(decision) });
+    policy.put_request(AccessRequest { id, requester, wanted: grant, until, decision: Some(decision) });
     policy.set_index(7);
-    let mut restoring = StateBuilder::default();
+    let mut builder = StateBuilder::default();
     let mut bytes = Vec::new();
     for record in super::super::access::records_of(&policy) {
         bytes.extend(stored::SnapshotRecord { record: Some(record.clone()) }.encode_to_vec());
-        restore(record, &mut restoring).unwrap();
+        restore(record, &mut builder).unwrap();
     }
     assert_golden("snapshot-requests", &bytes);
-    assert_eq!(*restoring.policy(), policy);
+    assert_eq!(*builder.policy(), policy);
 }

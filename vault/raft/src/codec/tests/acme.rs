@@ -55,10 +55,10 @@ fn acme_commands_round_trip() {
         step,
     };
     let changes = steps.map(|step| AcmeAction::Client(Box::new(change(step))));
-    let create = AcmeAction::CreateKey { key: Box::new(key()), secret: sealed(1), salt: id(8) };
+    let create_key = AcmeAction::CreateKey { key: Box::new(key()), secret: sealed(1), salt: id(8) };
     let revoke = AcmeAction::Revoke(Serial::from_random([1; 20]), Reason::Superseded, "c".into());
-    let all = [create, revoke, AcmeAction::RemoveKey(id(1))].into_iter().chain(changes);
-    let encoded = all.map(Action::Acme).map(payload).flat_map(|payload| {
+    let actions = [create_key, revoke, AcmeAction::RemoveKey(id(1))].into_iter().chain(changes);
+    let encoded = actions.map(Action::Acme).map(payload).flat_map(|payload| {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
         bytes
@@ -68,7 +68,7 @@ fn acme_commands_round_trip() {
 
 #[test]
 fn acme_state_is_restored_with_its_quotas() {
-    let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
+    let (mut original, mut builder) = <(StateBuilder, StateBuilder)>::default();
     let acme = original.acme();
     acme.salt = Some(id(8));
     acme.put_key(key());
@@ -93,9 +93,9 @@ fn acme_state_is_restored_with_its_quotas() {
     let mut bytes = Vec::new();
     for record in records_of(&state) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut restoring).unwrap();
+        restore(record_of(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
-    assert_eq!(restoring.acme(), state.acme());
+    assert_eq!(builder.acme(), state.acme());
     assert_golden("snapshot-acme", &bytes);
 }

@@ -11,9 +11,9 @@ fn entry_or_record_with_millions_of_fields_is_rejected() {
         prost::encoding::encode_varint(u64::try_from(bytes.len()).unwrap(), &mut field);
         [field, bytes.to_vec()].concat()
     };
-    let many = |number: u8| field(number, b"").repeat(2 << 20);
-    let refused = decode_payload(&field(2, &field(11, &many(2)))[..]).unwrap_err();
-    assert!(matches!(refused, CodecError::Bound(BoundError::TooLarge(_))), "{refused}");
-    let refused = record_of(&field(4, &many(5))).unwrap_err();
-    assert!(matches!(refused, CodecError::Bound(BoundError::TooLarge(_))), "{refused}");
+    let repeated = |number: u8| field(number, b"").repeat(2 << 20);
+    let error = decode_payload(&field(2, &field(11, &repeated(2)))[..]).unwrap_err();
+    assert!(matches!(error, CodecError::Bound(BoundError::TooLarge(_))), "{error}");
+    let error = record_of(&field(4, &repeated(5))).unwrap_err();
+    assert!(matches!(error, CodecError::Bound(BoundError::TooLarge(_))), "{error}");
 }

@@ -10,15 +10,15 @@ fn caller_kind_round_trips_or_decodes_as_none() {
     for (caller, expected) in callers
         .into_iter()
         .chain([None])
-        .map(|one| (one, one))
+        .map(|caller| (caller, caller))
         .chain([(Some(Caller::Manager), None)])
     {
         let actor = Actor { uid: 1000, pid: 77, call: 20, caller, ..Actor::CLUSTER };
-        let at = Timestamp::from_nanos(1);
+        let timestamp = Timestamp::from_nanos(1);
         let action = Action::Keys(KeysAction::UseEpoch(Epoch(2).into()));
-        let command = Command { at, era: 0, request: None, actor: Some(actor), action };
+        let command = Command { at: timestamp, era: 0, request: None, actor: Some(actor), action };
         let stored = command::to_stored(&command);
-        let read = command::from_stored(stored, Level::known()).unwrap();
-        assert_eq!(read.actor.unwrap().caller, expected, "{caller:?}");
+        let decoded = command::from_stored(stored, Level::known()).unwrap();
+        assert_eq!(decoded.actor.unwrap().caller, expected, "{caller:?}");
     }
 }

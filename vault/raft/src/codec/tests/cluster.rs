@@ -44,13 +44,13 @@ fn cluster_settings_round_trip() {
 
 #[test]
 fn backup_schedule_round_trips() {
-    let PendingBackup { node, at } = asked();
-    let failed = FailedBackup { node, at, reason: "no room".into(), consecutive: 3 };
+    let PendingBackup { node, at: timestamp } = asked();
+    let failed = FailedBackup { node, at: timestamp, reason: "no room".into(), consecutive: 3 };
     let backups = Backups {
         schedule: Some(schedule()),
-        set_at: at,
+        set_at: timestamp,
         pending: Some(asked()),
-        completed: Some(CompletedBackup { node, at, index: 7, bytes: 900 }),
+        completed: Some(CompletedBackup { node, at: timestamp, index: 7, bytes: 900 }),
         failed: Some(failed),
     };
     let cluster = Cluster { backups, ..create_cluster().cluster };
@@ -71,9 +71,9 @@ fn webhook_and_its_changes_round_trip() {
     let message = hook::Message::from_body("{}");
     let queue = vec![hook::QueuedEvent { source: "secret db".into(), message }];
     let status = hook::DeliveryStatus { delivered, dropped, dropped_at: Some(asked().at), failure };
-    let whole = hook::Webhook { endpoint: sealed(16), version, queue, reported, status };
-    let mut bytes = webhook::webhook_to(&whole).encode_to_vec();
-    let cluster = Cluster { webhook: Some(whole.into()), ..create_cluster().cluster };
+    let sample = hook::Webhook { endpoint: sealed(16), version, queue, reported, status };
+    let mut bytes = webhook::webhook_to(&sample).encode_to_vec();
+    let cluster = Cluster { webhook: Some(sample.into()), ..create_cluster().cluster };
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
     let record = WebhookChange::Record(progress.into());
     for change in [WebhookChange::Set(sealed(16)), WebhookChange::Remove, record] {
@@ -99,9 +99,9 @@ fn locked_cluster_round_trips() {
 fn certificate_revocation_survives_snapshot() {
     let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, expiry_secs: 9 };
     let record = stored::snapshot_record::Record::Revoked(revoked);
-    let mut restoring = StateBuilder::default();
-    restore(record.clone(), &mut restoring).unwrap();
-    let state = restoring.finish();
+    let mut builder = StateBuilder::default();
+    restore(record.clone(), &mut builder).unwrap();
+    let state = builder.finish();
     assert_eq!(records_of(&state).collect::<Vec<_>>(), std::slice::from_ref(&record));
     let stored = stored::SnapshotRecord { record: Some(record) };
     assert_golden("snapshot-revoked", &stored.encode_to_vec());
@@ -119,8 +119,8 @@ fn pending_actions_and_active_key_are_restored() {
         Action::Cluster(ClusterAction::ForceNewCluster(NodeId::from_entropy([2; 17]))),
     ];
     for (index, action) in (50..).zip(actions) {
-        let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, era: 0, request: None, actor: None, action });
+        let timestamp = Timestamp::from_nanos(index);
+        state.apply(index, Command { at: timestamp, era: 0, request: None, actor: None, action });
     }
     let pending = PendingActions {
         key_after_loss: Some(53),
@@ -129,9 +129,9 @@ fn pending_actions_and_active_key_are_restored() {
         root_rotation: Some(1),
     };
     assert_eq!(state.pending_actions(), pending);
-    let mut restoring = StateBuilder::default();
-    restore(stored::snapshot_record::Record::Start(start_of(&state)), &mut restoring).unwrap();
-    let restored = restoring.finish();
+    let mut builder = StateBuilder::default();
+    restore(stored::snapshot_record::Record::Start(start_of(&state)), &mut builder).unwrap();
+    let restored = builder.finish();
     assert_eq!((restored.pending_actions(), restored.key_in_use()), (pending, state.key_in_use()));
     assert_eq!(restored.key_in_use().1, use_key().digest);
 }
@@ -152,7 +152,7 @@ fn peer_key_and_demotion_changes_round_trip() {
     ];
     let changes =
         changes.map(|change| Action::Node(NodeAction::ChangeSeat(whole_node().id, 7, change)));
-    let seated = [Demotion::Requested, Demotion::Started].map(|demotion| {
+    let admissions = [Demotion::Requested, Demotion::Started].map(|demotion| {
         let seat = Seat {
             peer_key: Some(old),
             next_key: Some(new),
@@ -163,7 +163,7 @@ fn peer_key_and_demotion_changes_round_trip() {
         };
         Action::Node(NodeAction::Admit(Box::new(Node { seat, ..whole_node() })))
     });
-    for payload in changes.into_iter().chain(seated).map(payload) {
+    for payload in changes.into_iter().chain(admissions).map(payload) {
         assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);
     }
 }

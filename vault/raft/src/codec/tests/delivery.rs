@@ -33,7 +33,7 @@ fn report() -> VolumeReport {
 }
 
 pub(super) fn actions() -> Vec<(&'static str, Action)> {
-    let end = |failure| {
+    let end_canary = |failure| {
         let targets = vec![(ObjectId::from_entropy([4; 17]), 2)];
         Action::Secret(SecretAction::EndCanary(Box::new(Decision {
             class: Class::Config,
@@ -44,8 +44,8 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let failure = Failure { service: "web".into(), reason: "it exited".into() };
     let node = NodeId::from_entropy([2; 17]);
     vec![
-        ("canary-passed", end(None)),
-        ("canary-failed", end(Some(failure))),
+        ("canary-passed", end_canary(None)),
+        ("canary-failed", end_canary(Some(failure))),
         ("report-volumes", Action::Service(ServiceAction::ReportVolumes(node, Box::new(report())))),
     ]
 }

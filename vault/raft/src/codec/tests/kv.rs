@@ -50,9 +50,9 @@ fn key_value_commands_round_trip() {
             refresh_secs: Some(3),
         }),
     ];
-    let all =
+    let actions =
         marks.into_iter().chain(others).map(|action| Action::Secret(SecretAction::Kv(action)));
-    let encoded = all.map(payload).flat_map(|payload| {
+    let encoded = actions.map(payload).flat_map(|payload| {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
         bytes
@@ -62,9 +62,9 @@ fn key_value_commands_round_trip() {
 
 #[test]
 fn mounts_and_deleted_versions_are_restored() {
-    let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
+    let (mut original, mut builder) = <(StateBuilder, StateBuilder)>::default();
     let rules = WriteRules { cas_required: true, delete_after_secs: 9 };
-    let at = Timestamp::from_nanos(7);
+    let timestamp = Timestamp::from_nanos(7);
     let mount = Mount {
         description: "shop".into(),
         limit: VersionLimit::parse(2).unwrap(),
@@ -72,27 +72,27 @@ fn mounts_and_deleted_versions_are_restored() {
         refresh_secs: 3,
     };
     original.mount(MountName::parse("s").unwrap(), mount);
-    let meta = Meta { version_index: 4, created_at: at, updated_at: at };
+    let meta = Meta { version_index: 4, created_at: timestamp, updated_at: timestamp };
     let mut secret = Versioned::first(key().id, meta, key().name, sealed(1), Form::default());
     secret.versions.retain(|_| false);
     secret.versions.set_lifecycle(Lifecycle {
         rotation: None,
         key: KeyAttributes::default(),
         rules,
-        expiry: Expiry { dates: [(1, at.plus(2))].into(), max_age_secs: 60, warn_secs: 5 },
-        canary_started_at: Some(at),
-        deleted: [(1, at.plus(1))].into(),
-        destroyed: [(1, at)].into(),
+        expiry: Expiry { dates: [(1, timestamp.plus(2))].into(), max_age_secs: 60, warn_secs: 5 },
+        canary_started_at: Some(timestamp),
+        deleted: [(1, timestamp.plus(1))].into(),
+        destroyed: [(1, timestamp)].into(),
     });
     original.versioned(Class::Secret, secret);
     let state = original.finish();
     let mut bytes = Vec::new();
     for record in records_of(&state) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut restoring).unwrap();
+        restore(record_of(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
-    let restored = restoring.finish();
+    let restored = builder.finish();
     assert_eq!(restored.mounts(), state.mounts());
     assert!(restored.secrets().iter().eq(state.secrets().iter()));
     assert_golden("snapshot-kv", &bytes);
@@ -105,8 +105,8 @@ fn consul_key_commands_round_trip() {
     let cas = Some(0);
     let delete = KeyAction::Delete(name.clone(), cas);
     let put = KeyPut { name, id, number: 3, sealed: sealed(1), flags: 7, cas, same_as: Some(2) };
-    let all = KeyAction::DeleteTree(KeyPrefix::parse("").unwrap());
-    for action in [KeyAction::Put(Box::new(put)), delete, all] {
+    let delete_tree = KeyAction::DeleteTree(KeyPrefix::parse("").unwrap());
+    for action in [KeyAction::Put(Box::new(put)), delete, delete_tree] {
         let payload = payload(Action::Secret(SecretAction::Consul(action)));
         assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);
     }
@@ -114,10 +114,10 @@ fn consul_key_commands_round_trip() {
 
 #[test]
 fn consul_keys_and_their_indexes_are_restored() {
-    let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
-    let at = Timestamp::from_nanos(7);
+    let (mut original, mut builder) = <(StateBuilder, StateBuilder)>::default();
+    let timestamp = Timestamp::from_nanos(7);
     let name = parse_key("a/").unwrap();
-    let meta = Meta { version_index: 4, created_at: at, updated_at: at };
+    let meta = Meta { version_index: 4, created_at: timestamp, updated_at: timestamp };
     let mut config = Versioned::first(key().id, meta, name, sealed(1), Form::default());
     let key = KeyAttributes { created_index: 2, flags: u64::MAX };
     config.versions.set_lifecycle(Lifecycle { key, ..Lifecycle::default() });
@@ -126,9 +126,9 @@ fn consul_keys_and_their_indexes_are_restored() {
     let state = original.finish();
     let start = stored::snapshot_record::Record::Start(start_of(&state));
     for record in [start].into_iter().chain(records_of(&state)) {
-        restore(record, &mut restoring).unwrap();
+        restore(record, &mut builder).unwrap();
     }
-    let restored = restoring.finish();
+    let restored = builder.finish();
     assert_eq!(restored.key_deletion_index(), 3);
     assert!(restored.configs().iter().eq(state.configs().iter()));
 }

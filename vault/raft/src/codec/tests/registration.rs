@@ -37,12 +37,12 @@ fn instance() -> Registration {
 fn registration_commands_round_trip() {
     let serial = instance().serial;
     let changed = vec![(serial, vec![Health::Passing, Health::Critical])];
-    let all = [
+    let actions = [
         RegistrationAction::Register(Box::new(instance())),
         RegistrationAction::Deregister(serial),
         RegistrationAction::Report(CheckReport { changed, expired: vec![serial] }),
     ];
-    let encoded = all.map(|action| {
+    let encoded = actions.map(|action| {
         let payload = payload(Action::Service(ServiceAction::Registration(action)));
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
@@ -53,9 +53,9 @@ fn registration_commands_round_trip() {
 
 #[test]
 fn registrations_are_restored_from_snapshots() {
-    let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
+    let (mut original, mut builder) = <(StateBuilder, StateBuilder)>::default();
     original.registration(instance());
     let state = original.finish();
-    records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
-    assert_eq!(restoring.finish().registrations(), state.registrations());
+    records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+    assert_eq!(builder.finish().registrations(), state.registrations());
 }

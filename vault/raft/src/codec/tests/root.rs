@@ -34,10 +34,10 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let tokens = Some(Box::new([sealed(16), sealed(17)]));
     let resealed = Resealed { what: SealedAt::Root(Generation(2)), sealed: sealed(18) };
     let renewed = Issued { issuer: Generation(2), ..issued() };
-    let outside = Begin { key: None, external: external(), ..begin() };
+    let external_begin = Begin { key: None, external: external(), ..begin() };
     let steps = [
         ("begin-root", RotationStep::Begin(Box::new(begin()))),
-        ("begin-root-external", RotationStep::Begin(Box::new(outside))),
+        ("begin-root-external", RotationStep::Begin(Box::new(external_begin))),
         ("sign-by", RotationStep::SignBy(external())),
         ("enter-root", RotationStep::Enter(7, Phase::Retiring)),
         ("ask-root", RotationStep::RequestRenewal(7, vec![node])),
@@ -70,11 +70,11 @@ fn cluster_round_trips_during_root_rotation() {
         phase: Phase::Reissuing,
         since_secs: 9,
     };
-    let Begin { certificate, key, link, back_link, external: none, .. } = begin();
+    let Begin { certificate, key, link, back_link, external: no_urls, .. } = begin();
     let options = OPTIONS;
     let generation = to;
     let change =
-        Change { rotation, options, generation, certificate, key, link, back_link, external: none };
+        Change { rotation, options, generation, certificate, key, link, back_link, external: no_urls };
     let roots = Roots {
         generation: from,
         last_used: to,
@@ -118,7 +118,7 @@ fn root_rotation_refusals_round_trip() {
         AlreadyAborted, Compromised, Exhausted, NoKey, NoRotation, OutOfStep, Running, Signer,
         TooLate,
     };
-    let all = [
+    let refusals = [
         Running,
         Exhausted,
         NoRotation,
@@ -129,7 +129,7 @@ fn root_rotation_refusals_round_trip() {
         Signer,
         NoKey,
     ];
-    for refusal in all {
+    for refusal in refusals {
         let outcome = Outcome::Refused(Refusal::Root(refusal));
         assert_eq!(outcome_from(Some(outcome_to(&outcome))).unwrap(), outcome);
     }

@@ -21,10 +21,10 @@ fn rotation_actions_round_trip() {
     use RotationChange::{Cancel, Remove, Set, Start};
     let id = ObjectId::from_entropy([4; 17]);
     let changes =
-        [Set(schedule()), Remove, Start, Cancel].map(|one| RotationAction::Change(id, one));
-    let all =
+        [Set(schedule()), Remove, Start, Cancel].map(|change| RotationAction::Change(id, change));
+    let actions =
         changes.into_iter().chain([RotationAction::Advance(id), RotationAction::FailToCreate(id)]);
-    let encoded = all.flat_map(|action| {
+    let encoded = actions.flat_map(|action| {
         let payload = payload(Action::Secret(SecretAction::Rotation(Box::new(action))));
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
@@ -36,7 +36,7 @@ fn rotation_actions_round_trip() {
 #[test]
 fn every_step_of_a_round_is_restored() {
     let version = 3;
-    let at = Timestamp::from_nanos(7);
+    let timestamp = Timestamp::from_nanos(7);
     let steps = [
         RoundStep::Idle,
         RoundStep::Waiting,
@@ -52,12 +52,12 @@ fn every_step_of_a_round_is_restored() {
             trusted_version: 2,
             canceled_run: Some(5),
             rounds: 4,
-            last_at: Some(at),
-            next_at: at.plus(1),
+            last_at: Some(timestamp),
+            next_at: timestamp.plus(1),
             step,
-            step_at: at.plus(2),
+            step_at: timestamp.plus(2),
             failures: 5,
-            retry_at: Some(at.plus(3)),
+            retry_at: Some(timestamp.plus(3)),
             trouble: Some(Failure { service: "job".into(), reason: "it failed".into() }),
         };
         assert_eq!(rotation_from(rotation_to(&rotation)).unwrap(), rotation);

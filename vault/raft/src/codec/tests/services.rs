@@ -117,9 +117,9 @@ fn spec_with_options() -> ServiceSpec {
         options: pairs("type"),
     });
     let mounts = [bind, volume, Source::Tmpfs { bytes: 4096, mode: 0o1777 }];
-    let mounts = mounts.into_iter().enumerate().map(|(at, source)| Mount {
-        target: format!("/m{at}"),
-        is_read_only: at == 0,
+    let mounts = mounts.into_iter().enumerate().map(|(index, source)| Mount {
+        target: format!("/m{index}"),
+        is_read_only: index == 0,
         source,
     });
     let options = ContainerOptions {
@@ -167,7 +167,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let id = TaskId::from_entropy([6; 17]);
     let service = ServiceId::from_entropy([5; 17]);
     let node = NodeId::from_entropy([2; 17]);
-    let new = NewTask { id, service, slot: 1, node, attempt: 2, beside: vec![id] };
+    let new_task = NewTask { id, service, slot: 1, node, attempt: 2, beside: vec![id] };
     let spec = Box::new(ServiceSpec { mode: Mode::Global, replicas: 0, ..spec() });
     let update = UpdateService { id: service, expected: Some(4), spec };
     let job = ServiceSpec { mode: Mode::ReplicatedJob, max_concurrent: 2, ..super::spec() };
@@ -175,16 +175,16 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports }));
     let status = TaskStatus { container, ..status() };
     let report = TaskReport { task: id, status, held: None, seen: 0 };
-    let turn = |turn| TaskChange::UpdateTransition(service, 3, turn);
-    let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id), TaskChange::EndDrain(id)];
-    turns.extend(
+    let to_change = |transition| TaskChange::UpdateTransition(service, 3, transition);
+    let mut changes = vec![TaskChange::Create(new_task), TaskChange::Orphan(id), TaskChange::EndDrain(id)];
+    changes.extend(
         [
             UpdateTransition::Begin,
             UpdateTransition::Finish,
             UpdateTransition::Pause(id),
             UpdateTransition::RollBack(id),
         ]
-        .map(turn),
+        .map(to_change),
     );
     vec![
         (
@@ -221,7 +221,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
             Action::Service(ServiceAction::Create(service, Box::new(networked_spec()))),
         ),
         ("report-container", Action::Service(ServiceAction::ReportTasks(node, vec![report]))),
-        ("change-tasks-beside", Action::Service(ServiceAction::ChangeTasks(turns))),
+        ("change-tasks-beside", Action::Service(ServiceAction::ChangeTasks(changes))),
         ("update-service", Action::Service(ServiceAction::Update(update))),
         ("rollback-service", Action::Service(ServiceAction::Rollback(service, None))),
     ]
@@ -255,34 +255,34 @@ fn updated_service_round_trips_with_its_history() {
 /// A record that can be written but not read back would make the whole snapshot unusable.
 #[test]
 fn largest_valid_service_round_trips() {
-    let whole = whole_spec();
+    let base = whole_spec();
     let grant = |n: usize| Grant {
         target: Target::parse(&n.to_string()).unwrap(),
-        ..whole.task.grants[0].clone()
+        ..base.task.grants[0].clone()
     };
     let mut command = vec!["a".to_owned(); SERVICE_ENTRIES_MAX];
     let env = vec!["A=".to_owned(); SERVICE_ENTRIES_MAX];
     command[0] = "a".repeat(COMMAND_BYTES_MAX - 3 * SERVICE_ENTRIES_MAX + 1);
     let grants = (0..GRANTS_MAX).map(grant).collect();
-    let task = Arc::new(TaskSpec { command, env, grants, ..TaskSpec::clone(&whole.task) });
+    let task = Arc::new(TaskSpec { command, env, grants, ..TaskSpec::clone(&base.task) });
     let labels = (0..SERVICE_ENTRIES_MAX).map(|n| (n.to_string(), "x".to_owned())).collect();
     let labels = Labels::parse(labels).unwrap();
-    let most = ServiceSpec { task: Arc::clone(&task), labels, ..whole }.checked().unwrap();
-    let former = (0..).take(FORMER_SPECS_MAX).map(|index| (index, Arc::clone(&task)));
+    let largest = ServiceSpec { task: Arc::clone(&task), labels, ..base }.checked().unwrap();
+    let previous_tasks = (0..).take(FORMER_SPECS_MAX).map(|index| (index, Arc::clone(&task)));
     let meta = create_cluster().node.meta;
     let service = Service {
         spec_index: 99,
-        former: former.collect(),
-        previous: Some(Arc::new(most.clone())),
+        former: previous_tasks.collect(),
+        previous: Some(Arc::new(largest.clone())),
         team: coffer_core::access::Names::parse("shop-*").ok(),
         changed_by: coffer_core::access::SubjectName::parse("alice").ok(),
-        ..Service::first(ServiceId::from_entropy([5; 17]), meta, most)
+        ..Service::first(ServiceId::from_entropy([5; 17]), meta, largest)
     };
     let record = stored::snapshot_record::Record::Service(service::service_to(&service));
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-    let mut restoring = StateBuilder::default();
-    restore(record_of(&record).unwrap(), &mut restoring).unwrap();
-    assert!(restoring.finish().services().get(service.id.object()).unwrap().as_ref() == &service);
+    let mut builder = StateBuilder::default();
+    restore(record_of(&record).unwrap(), &mut builder).unwrap();
+    assert!(builder.finish().services().get(service.id.object()).unwrap().as_ref() == &service);
 }
 
 #[test]
@@ -313,9 +313,9 @@ fn task_seen_index_is_restored() {
     for task in [task(9), task(12), stopping] {
         let record = stored::snapshot_record::Record::Task(object::task_to(&task));
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        let mut restoring = StateBuilder::default();
-        restore(record_of(&record).unwrap(), &mut restoring).unwrap();
-        let state = restoring.finish();
+        let mut builder = StateBuilder::default();
+        restore(record_of(&record).unwrap(), &mut builder).unwrap();
+        let state = builder.finish();
         assert_eq!(state.tasks().iter().next().unwrap().as_ref(), &task);
         if task.seen == 12 {
             assert_golden("snapshot-tasks-seen", &record);
@@ -329,7 +329,7 @@ fn canary_author_is_restored() {
     let subject = "alice".to_owned();
     let record =
         stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });
-    let mut restoring = StateBuilder::default();
-    restore(record.clone(), &mut restoring).unwrap();
-    assert_eq!(records_of(&restoring.finish()).collect::<Vec<_>>(), [record]);
+    let mut builder = StateBuilder::default();
+    restore(record.clone(), &mut builder).unwrap();
+    assert_eq!(records_of(&builder.finish()).collect::<Vec<_>>(), [record]);
 }

@@ -31,7 +31,7 @@ fn issuer() -> Issuer {
 const SNAPSHOT_STEPS: usize = 10;
 
 fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
-    let [ci, new, ops] = ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
+    let [ci, new_name, ops] = ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
     let [first, second, person] = [
         "github repository_id=1 environment=a",
         "github repository_id=1 environment=b%20c",
@@ -66,7 +66,7 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
     };
     let groups = vec![ops.clone()];
     let code = Some(CodeDigest([2; 32]));
-    let newcomer = Some((new, id));
+    let new_identity = Some((new_name, id));
     let token = access::TokenDigest([2; 32]);
     let from = [10, 0, 0, 1].into();
     let removal =
@@ -92,7 +92,7 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
                 login: person,
                 groups,
                 code,
-                newcomer,
+                newcomer: new_identity,
             })),
         ),
         (
@@ -122,21 +122,21 @@ fn session_steps(parent: SessionKey, key: SessionKey) -> [(&'static str, PolicyC
 #[test]
 fn trust_commands_round_trip_and_match_golden_bytes() {
     let mut policy = Policy::empty();
-    let at = Timestamp::from_nanos(9);
+    let timestamp = Timestamp::from_nanos(9);
     for (count, (name, step)) in (1..).zip(steps()) {
-        policy = policy.after(&step, at).unwrap();
+        policy = policy.after(&step, timestamp).unwrap();
         let command =
-            Command { at, era: 0, request: None, actor: None, action: Action::Access(step) };
+            Command { at: timestamp, era: 0, request: None, actor: None, action: Action::Access(step) };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
         let records = || super::super::access::records_of(&policy);
-        let mut restoring = StateBuilder::default();
-        records().for_each(|record| restore(record, &mut restoring).unwrap());
-        assert_eq!(*restoring.policy(), policy, "{name}");
+        let mut builder = StateBuilder::default();
+        records().for_each(|record| restore(record, &mut builder).unwrap());
+        assert_eq!(*builder.policy(), policy, "{name}");
         if count == SNAPSHOT_STEPS {
             let bytes = records()
-                .flat_map(|one| stored::SnapshotRecord { record: Some(one) }.encode_to_vec());
+                .flat_map(|record| stored::SnapshotRecord { record: Some(record) }.encode_to_vec());
             assert_golden("snapshot-programs", &bytes.collect::<Vec<_>>());
         }
     }

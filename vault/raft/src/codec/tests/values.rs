@@ -64,24 +64,24 @@ pub(super) fn create_by_driver() -> Action {
 #[test]
 fn driver_is_kept_until_its_secret_is_removed() {
     let mut state = State::default();
-    let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
+    let create_action = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     let apply = |state: &mut State, index, action| {
-        let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, era: 0, request: None, actor: None, action });
+        let timestamp = Timestamp::from_nanos(index);
+        state.apply(index, Command { at: timestamp, era: 0, request: None, actor: None, action });
     };
-    apply(&mut state, 1, created);
+    apply(&mut state, 1, create_action);
     apply(&mut state, 2, create_by_driver());
-    let mut restoring = StateBuilder::default();
-    records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
-    let mut restored = restoring.finish();
+    let mut builder = StateBuilder::default();
+    records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+    let mut restored = builder.finish();
     let driver = restored.driver(template().id).unwrap();
     assert_eq!((driver.name.as_str(), driver.refresh_secs), ("safe", 60));
     apply(&mut restored, 3, Action::Secret(SecretAction::Remove(Class::Secret, template().id)));
     assert_eq!(restored.drivers().count(), 0);
-    let mut restoring = StateBuilder::default();
-    records_of(&restored).for_each(|record| restore(record, &mut restoring).unwrap());
+    let mut builder = StateBuilder::default();
+    records_of(&restored).for_each(|record| restore(record, &mut builder).unwrap());
     let deleted = restored.trash().get(template().id).unwrap();
-    assert_eq!(restoring.finish().trash().get(template().id), Some(deleted));
+    assert_eq!(builder.finish().trash().get(template().id), Some(deleted));
 }
 
 /// Returns the actions that undelete, purge, rename and copy secrets.
@@ -108,16 +108,16 @@ pub(super) fn rotate() -> Action {
 #[test]
 fn template_flag_and_running_canary_are_restored() {
     let mut state = State::default();
-    let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
-    for (index, action) in (1..).zip([created, create(), rotate()]) {
-        let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, era: 0, request: None, actor: None, action });
+    let create_action = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
+    for (index, action) in (1..).zip([create_action, create(), rotate()]) {
+        let timestamp = Timestamp::from_nanos(index);
+        state.apply(index, Command { at: timestamp, era: 0, request: None, actor: None, action });
     }
-    let is_it = |record: &stored::snapshot_record::Record| matches!(record, stored::snapshot_record::Record::Value(value) if value.is_template);
-    let record = records_of(&state).find(is_it).unwrap();
-    let mut restoring = StateBuilder::default();
-    restore(record.clone(), &mut restoring).unwrap();
-    let restored = restoring.finish();
+    let is_template = |record: &stored::snapshot_record::Record| matches!(record, stored::snapshot_record::Record::Value(value) if value.is_template);
+    let record = records_of(&state).find(is_template).unwrap();
+    let mut builder = StateBuilder::default();
+    restore(record.clone(), &mut builder).unwrap();
+    let restored = builder.finish();
     let object = restored.of_class(Class::Config).get(template().id).unwrap();
     assert_eq!((object.is_template, object.canary), (true, 3));
     assert_eq!(restored.canaries(Class::Config).count(), 1);

@@ -111,14 +111,14 @@ fn certificate_commands_round_trip() {
     ];
     let reseal =
         KeysAction::Reseal(vec![Resealed { what: SealedAt::Workload(id(1)), sealed: sealed(4) }]);
-    let mut all = Vec::new();
+    let mut encoded = Vec::new();
     for payload in actions.map(Action::Cert).into_iter().chain([Action::Keys(reseal)]).map(payload)
     {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
-        all.extend(bytes);
+        encoded.extend(bytes);
     }
-    assert_golden("entries-certificates", &all);
+    assert_golden("entries-certificates", &encoded);
 }
 
 #[test]
@@ -161,8 +161,8 @@ fn certificate_state_is_restored_from_a_snapshot() {
             Arc::new(Holding { report: report(), at_secs: 9, loaded: Some(serial(2)) }),
         );
         let state = builder.finish();
-        let mut restoring = StateBuilder::default();
-        records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
-        assert_eq!(restoring.finish().workload(), state.workload());
+        let mut builder = StateBuilder::default();
+        records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+        assert_eq!(builder.finish().workload(), state.workload());
     }
 }

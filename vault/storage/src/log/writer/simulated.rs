@@ -15,8 +15,8 @@ pub(super) fn start(
 ) -> UnboundedSender<Submission> {
     let (queue, mut submissions) = unbounded_channel();
     tokio::spawn(async move {
-        let Err(failed) = run(&mut writer, &mut submissions, simulation).await else { return };
-        fault(failed);
+        let Err(error) = run(&mut writer, &mut submissions, simulation).await else { return };
+        fault(error);
         while let Some(submission) = submissions.recv().await {
             submission.refuse();
         }
@@ -41,9 +41,9 @@ async fn run(
         let pulse = writer.pulse.clone();
         let _busy = pulse.begin();
         let purged_before = writer.state.purged;
-        let (records, waiting) = writer.gather(first, || submissions.try_recv().ok());
-        let put = writer.put(&records);
+        let (records, callbacks) = writer.gather(first, || submissions.try_recv().ok());
+        let written = writer.put(&records);
         sleep(simulation.flush_latency()).await;
-        writer.flush_and_acknowledge(put, waiting, purged_before)?;
+        writer.flush_and_acknowledge(written, callbacks, purged_before)?;
     }
 }

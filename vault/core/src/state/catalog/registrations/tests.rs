@@ -30,8 +30,8 @@ fn owner(state: &mut State, n: usize) -> Owner {
 }
 
 fn instance(owner: &Owner, n: usize, checks: usize) -> Registration {
-    let checks = (0..checks).map(|at| CheckSpec {
-        id: format!("{n}:{at}"),
+    let checks = (0..checks).map(|index| CheckSpec {
+        id: format!("{n}:{index}"),
         name: String::new(),
         probe: None,
         period_ms: 100,
@@ -70,7 +70,7 @@ fn instances_and_checks_are_bounded() {
         let mut state = cluster();
         let owners: Vec<_> = (0..11).map(|n| owner(&mut state, n)).collect();
         (0..count).for_each(|n| state.registrations.insert(instance(&owners[n / 500], n, checks)));
-        let attempt = |by: usize, n| state.require_registrable(&instance(&owners[by], n, checks));
+        let attempt = |owner: usize, n| state.require_registrable(&instance(&owners[owner], n, checks));
         assert_eq!(attempt(0, 0), Ok(()), "a replacement at {limit}");
         let refused = attempt(10, count).and_then(|()| attempt(0, count)).unwrap_err();
         assert!(refused.text.contains(limit), "{refused}");
@@ -82,10 +82,10 @@ fn instances_and_checks_are_bounded() {
 fn updates_and_new_leaders_restart_the_ttl() {
     let mut state = cluster();
     let mut timers = CheckTimers::default();
-    let one = instance(&owner(&mut state, 1), 1, 1);
-    state.registrations.insert(one.clone());
+    let registration = instance(&owner(&mut state, 1), 1, 1);
+    state.registrations.insert(registration.clone());
     assert!(!tick(&mut state, &mut timers, 0));
-    timers.update(&one, "1:0", Passing, 90);
+    timers.update(&registration, "1:0", Passing, 90);
     assert!(!tick(&mut state, &mut timers, 189));
     timers.reset();
     let reports = [200, 299, 300, 5_299, 5_300].map(|ms| tick(&mut state, &mut timers, ms));
@@ -115,24 +115,24 @@ fn slow_probes_use_only_their_owners_share() {
     let mut timers = CheckTimers::default();
     let owners = [1, 2].map(|n| owner(&mut state, n));
     for n in 0..=100 {
-        let mut one = instance(&owners[n / 100], n, 1);
-        one.spec.checks[0].probe = Probe::parse_tcp("10.0.0.9:80").ok();
-        state.registrations.insert(one);
+        let mut registration = instance(&owners[n / 100], n, 1);
+        registration.spec.checks[0].probe = Probe::parse_tcp("10.0.0.9:80").ok();
+        state.registrations.insert(registration);
     }
-    let none = BTreeSet::new();
-    let started = timers.start_probes(&state, &none, 0);
+    let no_ports = BTreeSet::new();
+    let started = timers.start_probes(&state, &no_ports, 0);
     assert_eq!(started.len(), 33);
     timers.finish(&started[32], Passing);
-    assert!(timers.start_probes(&state, &none, 999).is_empty(), "at most once a second");
+    assert!(timers.start_probes(&state, &no_ports, 999).is_empty(), "at most once a second");
     assert!(timers.start_probes(&state, &[80].into(), 1_000).is_empty(), "now Coffer's port");
-    assert_eq!(timers.start_probes(&state, &none, 1_000).len(), 1);
+    assert_eq!(timers.start_probes(&state, &no_ports, 1_000).len(), 1);
 }
 
 #[test]
 fn reserved_addresses_are_never_probed() {
-    let all = "127.8.0.1 0.0.0.0 169.254.169.254 224.0.0.1 255.255.255.255 [::] [::1] [fe80::1] \
+    let hosts = "127.8.0.1 0.0.0.0 169.254.169.254 224.0.0.1 255.255.255.255 [::] [::1] [fe80::1] \
         [::ffff:127.0.0.1] [::10.0.0.1] [fd00:ec2::254]";
-    for host in all.split(' ') {
+    for host in hosts.split(' ') {
         let probe = Probe::parse_http(&format!("http://{host}")).unwrap();
         let allowed = probe.require_allowed(probe.addr.ip(), &BTreeSet::new());
         assert_eq!(allowed, Err(InstanceError::ReservedAddress), "{host}");

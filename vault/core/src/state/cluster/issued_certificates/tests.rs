@@ -39,8 +39,8 @@ impl Root {
 
     fn leaf(&mut self, node: NodeId, role: leaf::Role) -> String {
         self.made += 1;
-        let own = KeyDocument::generate(&self.random).unwrap();
-        let public = SigningKey::parse(own.expose(), &self.random).unwrap().public_key();
+        let leaf_key = KeyDocument::generate(&self.random).unwrap();
+        let public = SigningKey::parse(leaf_key.expose(), &self.random).unwrap().public_key();
         let plan = LeafPlan {
             cluster: &self.cluster,
             node: node.as_str(),
@@ -63,8 +63,8 @@ fn at_secs(secs: u64, action: Action) -> crate::state::command::Command {
 }
 
 fn first() -> CreateCluster {
-    let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else { unreachable!() };
-    *first
+    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else { unreachable!() };
+    *create_args
 }
 
 fn admit(root: &mut Root, n: u8, role: Role) -> Action {
@@ -88,8 +88,8 @@ fn three() -> (State, Root) {
     cluster.root_certificate.clone_from(&root.pem);
     node.certificate = root.leaf(node.id, leaf::Role::Manager);
     let mut state = State::default();
-    let created = Action::Cluster(ClusterAction::Create(Box::new(CreateCluster { cluster, node })));
-    state.run(1, at_secs(NOW_SECS, created));
+    let action = Action::Cluster(ClusterAction::Create(Box::new(CreateCluster { cluster, node })));
+    state.run(1, at_secs(NOW_SECS, action));
     state.run(2, at_secs(NOW_SECS, admit(&mut root, 3, Role::Manager)));
     state.run(3, at_secs(NOW_SECS, admit(&mut root, 4, Role::Worker)));
     (state, root)
@@ -102,10 +102,10 @@ fn verified(issued: &Issued) -> Result<Option<u64>, ChainError> {
 #[test]
 fn every_certificate_is_recorded_starting_with_the_root() {
     let (mut state, mut root) = three();
-    let again = root.leaf(node_id(4), leaf::Role::Worker);
+    let renewed = root.leaf(node_id(4), leaf::Role::Worker);
     let renewal = IssuedCommand {
         pin: KeyPin([40; 32]),
-        certificate: again.clone(),
+        certificate: renewed.clone(),
         expiry_secs: NOW_SECS + 90 * DAY_SECS,
         request: Vec::new(),
         role: Role::Worker,
@@ -126,7 +126,7 @@ fn every_certificate_is_recorded_starting_with_the_root() {
     assert_eq!(subjects, expected);
     assert_eq!(verified(state.issued()), Ok(Some(1)));
     assert!(state.issued().is_whole());
-    assert!(state.issued().knows(CertificateSummary::of(&again).certificate));
+    assert!(state.issued().knows(CertificateSummary::of(&renewed).certificate));
     assert!(
         !state
             .issued()
@@ -141,38 +141,38 @@ fn every_certificate_is_recorded_starting_with_the_root() {
 #[test]
 fn chain_verifies_after_old_records_are_dropped() {
     let mut issued = Issued::default();
-    let over = u64::try_from(ISSUED_KEPT).unwrap() + 5;
-    for number in 0..over {
+    let total = u64::try_from(ISSUED_KEPT).unwrap() + 5;
+    for number in 0..total {
         issued.push(Timestamp::default(), &number.to_string());
     }
     assert_eq!(
         (issued.count(), issued.kept.len(), issued.known.len()),
-        (over, ISSUED_KEPT, ISSUED_KEPT)
+        (total, ISSUED_KEPT, ISSUED_KEPT)
     );
     assert!(!issued.is_whole() && !issued.knows(CertificateSummary::of("4").certificate));
     assert!(issued.knows(CertificateSummary::of("5").certificate));
     assert_eq!(verified(&issued), Ok(Some(6)));
-    assert_eq!(issued.since(over - 2).count(), 2);
+    assert_eq!(issued.since(total - 2).count(), 2);
 }
 
 #[test]
 fn recent_unrecorded_certificate_is_detected() {
-    let mut whole = Issued::default();
-    let is_missed = |issued: &Issued, text: &str, made_secs| {
-        issued.misses(CertificateSummary::of(text).certificate, made_secs)
+    let mut complete = Issued::default();
+    let is_missing = |issued: &Issued, text: &str, issued_secs| {
+        issued.misses(CertificateSummary::of(text).certificate, issued_secs)
     };
-    assert!(!is_missed(&whole, "other", NOW_SECS), "an empty log covers no time range");
-    whole.push(Timestamp::from_nanos(1_000 * 1_000_000_000), "first");
+    assert!(!is_missing(&complete, "other", NOW_SECS), "an empty log covers no time range");
+    complete.push(Timestamp::from_nanos(1_000 * 1_000_000_000), "first");
     // Simulate an earlier record that has been dropped.
-    let cut = Issued { count: whole.count + 1, ..whole.clone() };
-    for (issued, text, made_secs, expected) in [
-        (&whole, "first", 1_001, false),
-        (&whole, "other", 1_000, false),
-        (&whole, "other", 1_001, true),
-        (&cut, "other", 1_000 + DATES_DIFFER_SECS, false),
-        (&cut, "other", 1_001 + DATES_DIFFER_SECS, true),
+    let truncated = Issued { count: complete.count + 1, ..complete.clone() };
+    for (issued, text, issued_secs, expected) in [
+        (&complete, "first", 1_001, false),
+        (&complete, "other", 1_000, false),
+        (&complete, "other", 1_001, true),
+        (&truncated, "other", 1_000 + DATES_DIFFER_SECS, false),
+        (&truncated, "other", 1_001 + DATES_DIFFER_SECS, true),
     ] {
-        assert_eq!(is_missed(issued, text, made_secs), expected, "{text} {made_secs}");
+        assert_eq!(is_missing(issued, text, issued_secs), expected, "{text} {issued_secs}");
     }
 }
 
@@ -182,48 +182,48 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     let serials = |state: &State| {
         state.issued().revoked().map(|(serial, _)| serial.to_vec()).collect::<Vec<_>>()
     };
-    let of = |state: &State, n: u8| {
+    let serial_of = |state: &State, n: u8| {
         CertificateSummary::of(&state.node(node_id(n)).unwrap().certificate).serial
     };
-    let manager = of(&state, 3);
-    let worker = of(&state, 4);
-    let heard = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
-    state.run(4, at_secs(NOW_SECS + 1, Action::Node(NodeAction::Report(heard))));
+    let manager = serial_of(&state, 3);
+    let worker = serial_of(&state, 4);
+    let reports = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
+    state.run(4, at_secs(NOW_SECS + 1, Action::Node(NodeAction::Report(reports))));
     assert!(serials(&state).is_empty());
     state.run(5, at_secs(NOW_SECS + 2, Action::Node(NodeAction::Report(Vec::new()))));
     demote(&mut state, 5, node_id(3));
     assert_eq!(serials(&state), std::slice::from_ref(&manager));
     let expiry_secs = NOW_SECS + 90 * DAY_SECS;
     for (now_secs, count) in [(expiry_secs - 1, 2), (expiry_secs, 1)] {
-        let mut late = state.clone();
-        late.run_until(Timestamp::from_secs(now_secs).nanos());
-        late.run(6, at_secs(now_secs, Action::Node(NodeAction::Remove(node_id(4), true))));
-        assert_eq!(serials(&late).len(), count, "expired certificates need no revocation");
+        let mut later = state.clone();
+        later.run_until(Timestamp::from_secs(now_secs).nanos());
+        later.run(6, at_secs(now_secs, Action::Node(NodeAction::Remove(node_id(4), true))));
+        assert_eq!(serials(&later).len(), count, "expired certificates need no revocation");
     }
     state.run(6, at_secs(NOW_SECS + 3, Action::Node(NodeAction::Remove(node_id(4), true))));
     let mut both = vec![manager.clone(), worker];
     both.sort();
     assert_eq!(serials(&state), both);
-    let taken = state.issued().revoked().find(|(serial, _)| *serial == manager).unwrap().1;
-    assert_eq!(taken, Revoked { at_secs: NOW_SECS + 2, expiry_secs });
-    let late = expiry_secs + REMOVED_KEPT_SECS;
+    let revocation = state.issued().revoked().find(|(serial, _)| *serial == manager).unwrap().1;
+    assert_eq!(revocation, Revoked { at_secs: NOW_SECS + 2, expiry_secs });
+    let prune_secs = expiry_secs + REMOVED_KEPT_SECS;
     let mut jumped = state.clone();
-    jumped.run(7, at_secs(late, Action::Node(NodeAction::Remove(node_id(3), true))));
+    jumped.run(7, at_secs(prune_secs, Action::Node(NodeAction::Remove(node_id(3), true))));
     assert_eq!(serials(&jumped), both, "a hold keeps revocations");
-    state.run_until(Timestamp::from_secs(late).nanos());
-    state.run(7, at_secs(late, Action::Node(NodeAction::Remove(node_id(3), true))));
+    state.run_until(Timestamp::from_secs(prune_secs).nanos());
+    state.run(7, at_secs(prune_secs, Action::Node(NodeAction::Remove(node_id(3), true))));
     assert!(serials(&state).is_empty());
 }
 
 #[test]
 fn single_node_restore_revokes_other_nodes_certificates() {
     let (state, mut root) = three();
-    let own = state.node(node_id(2)).unwrap();
+    let manager = state.node(node_id(2)).unwrap();
     let certificate = root.leaf(node_id(2), leaf::Role::Manager);
-    let alone = state.clone().alone(Node { certificate: certificate.clone(), ..Node::clone(own) });
-    assert_eq!(alone.issued().revoked().count(), 2);
-    assert!(alone.issued().knows(CertificateSummary::of(&certificate).certificate));
-    assert_eq!(verified(alone.issued()), Ok(Some(1)));
+    let restored = state.clone().alone(Node { certificate: certificate.clone(), ..Node::clone(manager) });
+    assert_eq!(restored.issued().revoked().count(), 2);
+    assert!(restored.issued().knows(CertificateSummary::of(&certificate).certificate));
+    assert_eq!(verified(restored.issued()), Ok(Some(1)));
 }
 
 #[test]
@@ -234,6 +234,6 @@ fn full_revocation_list_keeps_certificates_that_expire_last() {
         issued.insert_revoked(serial, Revoked { at_secs: 0, expiry_secs });
     }
     issued.revoke(Timestamp::default(), Timestamp::default(), &first().node, None);
-    let least = issued.revoked().next().map(|(_, revoked)| revoked.expiry_secs);
-    assert_eq!((issued.revoked().count(), least), (REVOKED_KEPT, Some(3)));
+    let earliest = issued.revoked().next().map(|(_, revoked)| revoked.expiry_secs);
+    assert_eq!((issued.revoked().count(), earliest), (REVOKED_KEPT, Some(3)));
 }

@@ -14,7 +14,6 @@ use crate::service::task::{Task, TaskState};
 use crate::service::{Grant, Service};
 use crate::state::State;
 use crate::state::secret::standby::Obstacle;
-use crate::time::format_duration;
 use crate::time::{Timestamp, format_duration};
 use crate::words::quoted;
 
@@ -163,11 +162,11 @@ impl<'a> Round<'a> {
         // The schedule may have had another job before, which may since have been removed.
         let holders = state.holders(self.secret.id).map(|holder| holder.service);
         let is_standby = |grant: &Grant| grant.object == self.secret.id && grant.is_standby();
-        let may_rotate = |one: &Service| {
-            one.spec.is_job() && one.task_specs().any(|spec| spec.grants.iter().any(is_standby))
+        let may_rotate = |service: &Service| {
+            service.spec.is_job() && service.task_specs().any(|spec| spec.grants.iter().any(is_standby))
         };
         let others =
-            holders.filter(|id| state.services.get(id.object()).is_none_or(|one| may_rotate(one)));
+            holders.filter(|id| state.services.get(id.object()).is_none_or(|service| may_rotate(service)));
         let mut tasks = others.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
 
         let task = tasks.find(|task| {
@@ -208,7 +207,7 @@ impl<'a> Round<'a> {
         let failure = self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
         if is_new && progress.completed >= job.spec.replicas {
             // If an operator repaired the job, there is no reason to wait for the next attempt.
-            let is_repaired = failure.is_some_and(|one| one.service == job.spec.name.as_str());
+            let is_repaired = failure.is_some_and(|failure| failure.service == job.spec.name.as_str());
             if is_repaired { Some(DueStep::Report(None)) } else { next() }
         } else if is_new && failure.is_none() {
             self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
@@ -245,8 +244,8 @@ impl<'a> Round<'a> {
 
     fn after_roll_out(&self, version: u32) -> Option<DueStep> {
         let secret = self.secret;
-        let outcome = self.state.canary_outcome(secret.id).filter(|one| one.version == version);
-        let has_failed = outcome.is_some_and(|one| matches!(one.result, CanaryResult::Failed(_)));
+        let outcome = self.state.canary_outcome(secret.id).filter(|outcome| outcome.version == version);
+        let has_failed = outcome.is_some_and(|outcome| matches!(outcome.result, CanaryResult::Failed(_)));
         if secret.current() == version {
             Some(DueStep::Complete(version))
         } else if secret.canary_version() == Some(version) {
@@ -262,8 +261,8 @@ impl<'a> Round<'a> {
     }
 
     /// Returns `step` if there is no obstacle, and otherwise reports one that needs attention.
-    fn unless(&self, obstacle: Option<Obstacle>, step: DueStep) -> Option<DueStep> {
-        let Some(Obstacle { cause, is_lasting }) = obstacle else {
+    fn unless(&self, blocker: Option<Obstacle>, step: DueStep) -> Option<DueStep> {
+        let Some(Obstacle { cause, is_lasting }) = blocker else {
             return self.when_retry_is_due(step);
         };
         let is_late = self.now >= after(self.rotation.step_at, LAG_WARN_SECS);
@@ -271,7 +270,7 @@ impl<'a> Round<'a> {
     }
 
     fn when_retry_is_due(&self, step: DueStep) -> Option<DueStep> {
-        self.rotation.retry_at.is_none_or(|at| self.now >= at).then_some(step)
+        self.rotation.retry_at.is_none_or(|retry_at| self.now >= retry_at).then_some(step)
     }
 
     /// Clears a problem that has been resolved. A failure is kept until the step succeeds.
@@ -279,8 +278,8 @@ impl<'a> Round<'a> {
         self.report(None).filter(|_| self.rotation.failures == 0)
     }
 
-    fn report(&self, trouble: Option<Failure>) -> Option<DueStep> {
-        (trouble != self.rotation.trouble).then_some(DueStep::Report(trouble))
+    fn report(&self, problem: Option<Failure>) -> Option<DueStep> {
+        (problem != self.rotation.trouble).then_some(DueStep::Report(problem))
     }
 }
 

@@ -22,7 +22,7 @@ impl State {
         change: RotationChange,
     ) -> Result<(), Refusal> {
         let name = secret.name.clone();
-        let known = secret.rotation().cloned().ok_or_else(|| {
+        let existing = secret.rotation().cloned().ok_or_else(|| {
             invalid(format!(
                 "secret '{name}' has no rotation schedule. Set one with --rotate-every"
             ))
@@ -32,13 +32,13 @@ impl State {
                 format!("scheduled {schedule}"),
                 Some(self.with_schedule(stamp, &secret, schedule)?),
             ),
-            RotationChange::Start => ("requested".to_owned(), Some(started(known?, stamp.at)?)),
+            RotationChange::Start => ("requested".to_owned(), Some(started(existing?, stamp.at)?)),
             RotationChange::Remove => {
-                self.cancel_round(stamp, &mut secret, &mut known?)?;
+                self.cancel_round(stamp, &mut secret, &mut existing?)?;
                 ("schedule removed".to_owned(), None)
             }
             RotationChange::Cancel => {
-                let mut rotation = known?;
+                let mut rotation = existing?;
                 if rotation.step == RoundStep::Idle {
                     return Err(invalid(format!("secret '{name}' has no rotation in progress")));
                 }
@@ -59,24 +59,24 @@ impl State {
         secret: &Versioned,
         schedule: Schedule,
     ) -> Result<Rotation, Refusal> {
-        let refuse = |why| invalid(format!("cannot schedule secret '{}': {why}", secret.name));
+        let refuse = |reason| invalid(format!("cannot schedule secret '{}': {reason}", secret.name));
         let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
         // The job may be created later, since it cannot be granted a secret that does not exist yet.
         let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
-        if let Some(why) =
+        if let Some(reason) =
             self.value_misfit(secret, &schedule, stamp.at).or_else(|| job_misfit(job?, secret))
         {
-            return Err(refuse(why));
+            return Err(refuse(reason));
         }
         let author = stamp.author.clone();
         if let Some(author) = &author {
             self.admit_author(author, secret, &schedule).map_err(refuse)?;
         }
-        let Some(known) = secret.rotation() else {
+        let Some(existing) = secret.rotation() else {
             let mut granted = self.services_granted(secret.id);
             if schedule.job.is_none() && granted.any(|job| job_misfit(job, secret).is_none()) {
-                let why = "a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users";
-                return Err(refuse(why.to_owned()));
+                let reason = "a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users";
+                return Err(refuse(reason.to_owned()));
             }
             return Ok(Rotation {
                 next_at: after(stamp.at, schedule.every_secs),
@@ -94,10 +94,10 @@ impl State {
                 trouble: None,
             });
         };
-        if (&schedule.users, &schedule.job) != (&known.schedule.users, &known.schedule.job) {
+        if (&schedule.users, &schedule.job) != (&existing.schedule.users, &existing.schedule.job) {
             secret.refuse_during_round()?;
         }
-        let mut rotation = Rotation { schedule, author, ..resumed(known.clone()) };
+        let mut rotation = Rotation { schedule, author, ..resumed(existing.clone()) };
         if rotation.step == RoundStep::Idle {
             rotation.next_at = after(rotation.step_at, rotation.schedule.every_secs);
         }
@@ -161,13 +161,13 @@ impl State {
         let Some(current) = secret.current_version().filter(|_| is_readable) else {
             return Some("it has no readable version. Undelete one, or write a new one".to_owned());
         };
-        let has =
+        let has_field =
             |name| FieldName::parse(name).is_ok_and(|name| current.form.has(secret.id, &name));
         let reason = if secret.is_template || self.driver(secret.id).is_some() {
             "a template, or a value that comes from a driver, cannot be generated"
-        } else if schedule.users.is_some() && !(has(USERNAME_FIELD) && has(PASSWORD_FIELD)) {
+        } else if schedule.users.is_some() && !(has_field(USERNAME_FIELD) && has_field(PASSWORD_FIELD)) {
             "with --rotate-users, its value must have the fields \"username\" and \"password\""
-        } else if current.form.is_object() && !has(PASSWORD_FIELD) {
+        } else if current.form.is_object() && !has_field(PASSWORD_FIELD) {
             "its value has fields, but no field \"password\" to replace"
         } else {
             return None;
@@ -180,8 +180,8 @@ impl State {
         let RotationAction::Change(id, RotationChange::Set(_)) = action else { return 0 };
         let secret = self.secrets().get(*id).filter(|secret| secret.rotation().is_none());
         let current = secret.and_then(|secret| secret.current_version());
-        current.map_or(0, |one| {
-            version_bytes(&one.sealed, &one.form).saturating_add(Rotation::MEMORY_BYTES)
+        current.map_or(0, |version| {
+            version_bytes(&version.sealed, &version.form).saturating_add(Rotation::MEMORY_BYTES)
         })
     }
 
@@ -196,7 +196,7 @@ impl State {
         match change {
             RotationChange::Set(schedule) => self.needs_of_schedule(secret, schedule),
             RotationChange::Start => {
-                self.needs_of_round(secret, secret.rotation().map(|one| &one.schedule))
+                self.needs_of_round(secret, secret.rotation().map(|rotation| &rotation.schedule))
             }
             RotationChange::Remove | RotationChange::Cancel => self.needs_of_round(secret, None),
         }
@@ -219,8 +219,8 @@ impl State {
     fn needs_of_schedule(&self, secret: &Versioned, schedule: &Schedule) -> Vec<RequiredRight> {
         let mut needs = self.needs_of_round(secret, Some(schedule));
         if schedule.every_secs < TENANT_INTERVAL_SECS_MIN {
-            let why = "rotate more often than once an hour: that needs an admin over '*'";
-            needs.push(RequiredRight::of_all(Verb::Write, Kind::Cluster).to(why));
+            let purpose = "rotate more often than once an hour: that needs an admin over '*'";
+            needs.push(RequiredRight::of_all(Verb::Write, Kind::Cluster).to(purpose));
         }
         needs
     }

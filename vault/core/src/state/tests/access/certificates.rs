@@ -68,7 +68,7 @@ impl World {
     }
 
     fn ca_version(&self) -> u64 {
-        self.state.workload().authority.as_ref().map_or(0, |one| one.version)
+        self.state.workload().authority.as_ref().map_or(0, |authority| authority.version)
     }
 
     fn new_root(&mut self, name: &str) {
@@ -129,9 +129,9 @@ impl World {
     fn due(&self, held: Option<Serial>, now_secs: u64) -> Option<CertificateRequest> {
         let task = id_of("task").into();
         let address = Some([10, 0, 0, 3].into());
-        let asked = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held, address };
-        self.state.plan_task_certificate(node_id(2), &asked, now_secs).unwrap_err();
-        match self.state.plan_task_certificate(node_id(3), &asked, now_secs).unwrap() {
+        let request = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held, address };
+        self.state.plan_task_certificate(node_id(2), &request, now_secs).unwrap_err();
+        match self.state.plan_task_certificate(node_id(3), &request, now_secs).unwrap() {
             TaskCertificatePlan::Generate(request, _) | TaskCertificatePlan::Sign(request) => {
                 Some(request)
             }
@@ -159,12 +159,12 @@ impl World {
 #[test]
 fn certificates_need_rights_on_profile_and_service() {
     let mut world = World::with_ca();
-    let theirs = world.sign(by_hand("bank-tls", None, "bank.test"));
-    world.root([issue(theirs.clone()), create(certified("shop-old", from("bank-tls")))]);
+    let bank_record = world.sign(by_hand("bank-tls", None, "bank.test"));
+    world.root([issue(bank_record.clone()), create(certified("shop-old", from("bank-tls")))]);
     let hidden = world.sign(by_hand("shop-tls", Some("bank-web"), "shop.test"));
     world.root([issue(hidden.clone())]);
     let sign = |profile, service, name| issue(world.sign(by_hand(profile, service, name)));
-    let claiming = CertificateGrant { dns: vec!["bank-web".into()], ..from("default") };
+    let foreign_grant = CertificateGrant { dns: vec!["bank-web".into()], ..from("default") };
     for (action, allowed) in [
         (sign("default", Some("shop-web"), "shop-web"), "lead dev ci boss"),
         (sign("default", Some("bank-web"), "bank-web"), "boss"),
@@ -173,18 +173,18 @@ fn certificates_need_rights_on_profile_and_service() {
         (sign("bank-tls", Some("shop-web"), "bank.test"), "boss"),
         (create(certified("shop-new", from("default"))), "lead dev ci boss"),
         (create(certified("shop-new", from("bank-tls"))), "boss"),
-        (create(certified("shop-new", claiming)), ""),
+        (create(certified("shop-new", foreign_grant)), ""),
         (update(reading("shop-old", &[])), "boss"),
-        (Action::Cert(CertAction::Revoke(theirs.serial, Reason::Unspecified)), "boss"),
+        (Action::Cert(CertAction::Revoke(bank_record.serial, Reason::Unspecified)), "boss"),
         (Action::Cert(CertAction::Revoke(hidden.serial, Reason::Unspecified)), "lead boss"),
         (Action::Cert(CertAction::Revoke(serial(0), Reason::Unspecified)), "boss"),
         (profile("shop-any", "bank.test", None), "boss"),
         (Action::Cert(CertAction::RemoveProfile("bank-tls".into())), ""),
         (Action::Cert(CertAction::Advance(world.ca_version())), "boss"),
     ] {
-        let all = ["lead", "dev", "ci", "app", "ops", "audit", "boss"].into_iter();
+        let sessions = ["lead", "dev", "ci", "app", "ops", "audit", "boss"].into_iter();
         let passed: Vec<_> =
-            all.filter(|who| world.error_for(who, action.clone()).is_empty()).collect();
+            sessions.filter(|session| world.error_for(session, action.clone()).is_empty()).collect();
         assert_eq!(passed.join(" "), allowed, "{action:?}");
     }
 }
@@ -230,8 +230,8 @@ fn only_a_confirmed_hostname_is_certified() {
     let mut world = World::with_ca().running(grant);
     let task = id_of("task").into();
     let address = Some([10, 0, 0, 3].into());
-    let asked = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held: None, address };
-    let refusal = world.state.plan_task_certificate(node_id(3), &asked, 0).unwrap_err();
+    let request = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held: None, address };
+    let refusal = world.state.plan_task_certificate(node_id(3), &request, 0).unwrap_err();
     assert!(refusal.text.contains("unconfirmed"), "{refusal}");
     let reported = world.state.node(node_id(3)).unwrap().reported();
     world.root([Action::Node(NodeAction::Confirm(node_id(3), reported))]);
@@ -255,26 +255,26 @@ fn service_has_one_shared_key_until_removed() {
 #[test]
 fn root_rotation_waits_until_programs_have_reloaded() {
     let mut world = World::with_ca().running(from("default"));
-    let waits_for = |world: &World, now_secs, text| {
-        let all: String =
-            world.state.rotation_blockers(now_secs).into_iter().map(|one| one.text).collect();
-        assert!(all.contains(text) && all.is_empty() == str::is_empty(text), "{all}");
+    let assert_blocker = |world: &World, now_secs, text| {
+        let blockers: String =
+            world.state.rotation_blockers(now_secs).into_iter().map(|blocker| blocker.text).collect();
+        assert!(blockers.contains(text) && blockers.is_empty() == str::is_empty(text), "{blockers}");
     };
     let old = Some(world.deliver());
     world.report(old, true);
     world.new_root("second");
-    waits_for(&world, 60, "has not received the new files");
+    assert_blocker(&world, 60, "has not received the new files");
     world.report(old, false);
-    waits_for(&world, 60, "was not restarted");
+    assert_blocker(&world, 60, "was not restarted");
     world.report(old, true);
-    waits_for(&world, 2, "is reloading");
-    waits_for(&world, 60, "");
+    assert_blocker(&world, 2, "is reloading");
+    assert_blocker(&world, 60, "");
     world.root([issue(world.sign(by_hand("shop-tls", None, "shop.test")))]);
     world.advance();
     let new = Some(world.deliver());
     world.report(new, true);
-    waits_for(&world, 60, "user root has 1 certificate from the old root (shop-tls)");
-    waits_for(&world, WEEK + 1, "");
+    assert_blocker(&world, 60, "user root has 1 certificate from the old root (shop-tls)");
+    assert_blocker(&world, WEEK + 1, "");
     world.advance();
     let workload = world.state.workload();
     assert_eq!(workload.authority.as_ref().unwrap().bundle(), "second");
@@ -298,12 +298,12 @@ fn full_quota_affects_only_its_owner_until_expiry() {
     swept.require_room(&record).unwrap();
     record.request.owner = "user ci".into();
     records.require_room(&record).unwrap();
-    let mut held = records.clone();
-    while held.needs_sweep(6 * WEEK, true) {
-        held.sweep(6 * WEEK, true);
+    let mut during_hold = records.clone();
+    while during_hold.needs_sweep(6 * WEEK, true) {
+        during_hold.sweep(6 * WEEK, true);
     }
-    held.unarchive(0);
-    assert_eq!(held, records, "a sweep during a hold can be undone");
+    during_hold.unarchive(0);
+    assert_eq!(during_hold, records, "a sweep during a hold can be undone");
     while records.needs_sweep(6 * WEEK, false) {
         records.sweep(6 * WEEK, false);
     }
@@ -340,8 +340,8 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
         records.add(Record { serial: serial(index), index, ..record });
         records.forget_task(id);
     }
-    let kept = [healthy, serial(1_000), serial(1_999)].map(|one| records.get(one).is_some());
-    assert_eq!(kept, [true, false, true]);
+    let is_present = [healthy, serial(1_000), serial(1_999)].map(|serial| records.get(serial).is_some());
+    assert_eq!(is_present, [true, false, true]);
 }
 
 #[test]

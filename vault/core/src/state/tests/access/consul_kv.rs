@@ -36,8 +36,8 @@ fn write_sealed_for_an_old_state_is_refused() {
     let mut world = World::of(&[]);
     world.root([put(draft("a", 1)), put(draft("a", 5))]);
     let recreated = KeyPut { id: id_of("other"), ..draft("a", 9) };
-    for late in [draft("a", 1), draft("a", 5), recreated, draft("deleted", 2)] {
-        assert_eq!(world.apply(None, put(late)), Err(Refusal::NumberTaken));
+    for stale in [draft("a", 1), draft("a", 5), recreated, draft("deleted", 2)] {
+        assert_eq!(world.apply(None, put(stale)), Err(Refusal::NumberTaken));
     }
     assert!(world.apply(None, put(draft("a", u32::MAX))).is_err());
     // The value equals that of a version that has since been replaced.
@@ -60,10 +60,10 @@ fn growth_of_keys_is_predicted_exactly() {
 #[test]
 fn recursive_delete_needs_the_right_over_its_prefix() {
     let world = World::of(&["dev deployer consul/shop/*", "one deployer consul/shop"]);
-    for (who, prefix, is_allowed) in
+    for (session, prefix, is_allowed) in
         [("dev", "shop/", true), ("dev", "shop", false), ("dev", "", false), ("one", "shop", false)]
     {
-        assert_eq!(world.error_for(who, delete_tree(prefix)).is_empty(), is_allowed, "{prefix}");
+        assert_eq!(world.error_for(session, delete_tree(prefix)).is_empty(), is_allowed, "{prefix}");
     }
 }
 
@@ -75,7 +75,7 @@ fn listings_and_recursive_deletes_are_bounded() {
     let key = |number| KeyPut { sealed: large.clone(), ..draft(&format!("{number:05}"), 1) };
     world.root((0..=BATCH_MAX).map(key).map(put));
     let path = KeyPrefix::parse("0000").unwrap().path();
-    let list = |verb| world.state.list_keys(&Rights::root(), verb, &path, "").map(|all| all.len());
+    let list = |verb| world.state.list_keys(&Rights::root(), verb, &path, "").map(|keys| keys.len());
     assert!(list(Verb::See) == Ok(10) && list(Verb::Read).is_err());
     assert!(world.apply(None, delete_tree("")).is_err());
     world.root([delete_tree("0")]);

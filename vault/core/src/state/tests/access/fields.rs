@@ -51,17 +51,17 @@ fn start_task() -> (TaskId, Action) {
 fn breaking_changes_are_rejected_and_name_visible_services() {
     let mut world = with_fields();
     world.root(["shop-web", "bank-web"].map(|name| create(reader(name, "a", "current"))));
-    let first = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
-    let back = SecretAction::Rollback(Class::Secret, vec![id_of(DB)]);
-    for (action, why) in [
+    let activate_first = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
+    let rollback = SecretAction::Rollback(Class::Secret, vec![id_of(DB)]);
+    for (action, reason) in [
         (write(3, B), "version 3 has no field \"a\""),
         (canary(3, B), "version 3 has no field \"a\""),
         (write(3, RAW), "version 3 is raw"),
-        (Action::Secret(first), "version 1 is raw"),
-        (Action::Secret(back), "version 1 is raw"),
+        (Action::Secret(activate_first), "version 1 is raw"),
+        (Action::Secret(rollback), "version 1 is raw"),
     ] {
         let error = world.error_for("dev", action);
-        assert!(error.contains(why) && error.contains("shop-web, (hidden from you)"), "{error}");
+        assert!(error.contains(reason) && error.contains("shop-web, (hidden from you)"), "{error}");
     }
     world.root([write(3, A), rotate(vec![NewVersion { activate: false, ..version(4, B) }])]);
 }
@@ -81,11 +81,11 @@ fn whole_value_grant_only_blocks_raw_json_switch() {
 fn new_grant_must_fit_its_version_and_canary() {
     let mut world = with_fields();
     world.root([canary(3, B)]);
-    for (field, version, why) in
+    for (field, version, reason) in
         [("c", "current", "2 has no"), ("a", "current", "3 has no"), ("a", "1", "1 is raw")]
     {
         let error = world.error_for("dev", create(reader("shop-web", field, version)));
-        assert!(error.contains(why), "{field} {version}: {error}");
+        assert!(error.contains(reason), "{field} {version}: {error}");
     }
 }
 
@@ -118,8 +118,8 @@ fn failing_task_does_not_regain_the_whole_object() {
     world.root([update(reader("shop-web", "a", "current"))]);
     let id = id_of("shop-web");
     let since = world.state.index();
-    let back = TaskChange::UpdateTransition(id.into(), since, UpdateTransition::RollBack(task));
-    world.root([Action::Service(ServiceAction::ChangeTasks(vec![back]))]);
+    let rollback = TaskChange::UpdateTransition(id.into(), since, UpdateTransition::RollBack(task));
+    world.root([Action::Service(ServiceAction::ChangeTasks(vec![rollback]))]);
     let update = world.state.services().get(id).unwrap().update.as_ref().unwrap();
     assert!(update.message.contains("would restore access"), "{update:?}");
 }

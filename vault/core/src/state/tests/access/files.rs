@@ -13,8 +13,8 @@ impl World {
     pub(super) fn export(&self, session: Option<&str>) -> String {
         let rights = session.map_or_else(Rights::root, |session| self.rights(session));
         let (scope, lines) = self.state.export_policy(&rights, Vec::new(), self.now).unwrap();
-        let all = scope.iter().map(|names| format!("scope {names}")).chain(lines);
-        all.map(|line| line + "\n").collect()
+        let all_lines = scope.iter().map(|names| format!("scope {names}")).chain(lines);
+        all_lines.map(|line| line + "\n").collect()
     }
 
     pub(super) fn plan(&self, session: Option<&str>, text: &str) -> Result<Plan, AccessRefusal> {
@@ -32,7 +32,7 @@ impl World {
 #[test]
 fn parse_errors_give_line_number_without_echoing_content() {
     let long = "#".repeat(POLICY_FILE_BYTES_MAX);
-    for (last, expected) in [
+    for (line, expected) in [
         ("PASSWORD=hunter2", "expected a line that begins with"),
         ("grant ann reader", "expected 'grant SUBJECT ROLE NAMES [until TIME]'"),
         ("grant ann hunter2 a", "unknown role"),
@@ -50,15 +50,15 @@ fn parse_errors_give_line_number_without_echoing_content() {
         ("can ann use node", "node has no verb use"),
         (&long, "at most"),
     ] {
-        let text = format!("identity ann\r\n{last}\n\n# A team.\ngroup team ann\n");
+        let text = format!("identity ann\r\n{line}\n\n# A team.\ngroup team ann\n");
         let error = PolicyFile::parse(&text).unwrap_err();
-        let said = error.to_string();
-        assert!(error.line == 2 && said.contains(expected) && !said.contains("hunter2"), "{said}");
+        let message = error.to_string();
+        assert!(error.line == 2 && message.contains(expected) && !message.contains("hunter2"), "{message}");
     }
-    for (last, expected) in [("grant a reader b", "outside the scope"), ("group a", "only grants")]
+    for (line, expected) in [("grant a reader b", "outside the scope"), ("group a", "only grants")]
     {
         assert!(
-            PolicyFile::parse(&format!("scope a-*\n{last}")).unwrap_err().text.contains(expected)
+            PolicyFile::parse(&format!("scope a-*\n{line}")).unwrap_err().text.contains(expected)
         );
     }
 }
@@ -82,11 +82,11 @@ fn policy_file_assertions_check_every_matching_name() {
         ("cannot anne read secret", "the file has no identity or group anne"),
     ] {
         let file = PolicyFile::parse(&format!("{facts}{line}")).unwrap();
-        let failed = file.failures(&file, Timestamp::parse("1970-01-02").unwrap());
-        let said: String = failed.into_iter().map(|error| error.text).collect();
+        let failures = file.failures(&file, Timestamp::parse("1970-01-02").unwrap());
+        let message: String = failures.into_iter().map(|error| error.text).collect();
         assert!(
-            said.starts_with(expected) && said.is_empty() == expected.is_empty(),
-            "{line}: {said}"
+            message.starts_with(expected) && message.is_empty() == expected.is_empty(),
+            "{line}: {message}"
         );
     }
 }
@@ -122,7 +122,7 @@ fn exported_file_and_expired_grants_plan_no_changes() {
     let mut world = shop();
     world.root([
         give("ci reader a", world.later(9).plus(5)),
-        change("dev", |one| one.is_suspended = Some(true)),
+        change("dev", |change| change.is_suspended = Some(true)),
     ]);
     let file = world.export(None);
     assert_eq!(world.plan(None, &file).unwrap().changes, []);
@@ -147,23 +147,23 @@ fn only_access_changes_invalidate_a_plan() {
 #[test]
 fn team_lead_can_apply_policy_only_within_their_scope() {
     let mut world = shop();
-    let all = world.export(None);
-    let own = world.export(Some("lead"));
+    let full_export = world.export(None);
+    let scoped_export = world.export(Some("lead"));
     assert!(
-        own.starts_with("scope shop-*\ngrant app reader shop-db\n") && !own.contains("boss"),
-        "{own}"
+        scoped_export.starts_with("scope shop-*\ngrant app reader shop-db\n") && !scoped_export.contains("boss"),
+        "{scoped_export}"
     );
-    world.apply_file(Some("lead"), &own.replace("app reader", "app developer")).unwrap();
-    assert_eq!(world.export(None), all.replace("app reader", "app developer"));
-    for (file, expected) in [(all.as_str(), "scope shop-*"), ("scope bank-*", "may not see")] {
+    world.apply_file(Some("lead"), &scoped_export.replace("app reader", "app developer")).unwrap();
+    assert_eq!(world.export(None), full_export.replace("app reader", "app developer"));
+    for (file, expected) in [(full_export.as_str(), "scope shop-*"), ("scope bank-*", "may not see")] {
         assert!(world.plan(Some("lead"), file).unwrap_err().text.contains(expected), "{file}");
     }
-    let refusal = world.plan(Some("audit"), &own).unwrap().refusal.unwrap().text;
+    let refusal = world.plan(Some("audit"), &scoped_export).unwrap().refusal.unwrap().text;
     assert!(
         refusal.starts_with("removing 'grant app developer shop-db': audit may not"),
         "{refusal}"
     );
-    assert!(world.apply_file(Some("audit"), &own).is_err());
+    assert!(world.apply_file(Some("audit"), &scoped_export).is_err());
 }
 
 #[test]
@@ -173,16 +173,16 @@ fn batch_is_atomic_and_checked_against_initial_rights() {
     assert!(
         world.plan(Some("lead"), handover).unwrap().notes[0].contains("no longer change access")
     );
-    let mut brief = world.clone();
+    let mut expiring = world.clone();
     world.apply_file(Some("lead"), handover).unwrap();
     assert_eq!(world.export(Some("dev")), handover);
 
-    brief.root([give("lead admin shop-*", brief.later(60))]);
-    let before = brief.export(None);
-    let refusal = brief.plan(Some("lead"), handover).unwrap().refusal.unwrap().text;
+    expiring.root([give("lead admin shop-*", expiring.later(60))]);
+    let before = expiring.export(None);
+    let refusal = expiring.plan(Some("lead"), handover).unwrap().refusal.unwrap().text;
     assert!(refusal.starts_with("line 2: lead may write 'access/shop-*' only until"), "{refusal}");
-    assert!(brief.apply_file(Some("lead"), handover).is_err());
-    assert_eq!(brief.export(None), before);
+    assert!(expiring.apply_file(Some("lead"), handover).is_err());
+    assert_eq!(expiring.export(None), before);
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn apply_preserves_tokens_and_warns_before_revoking_them() {
         used_at: None,
     };
     world
-        .root([change("bot", |one| (one.add_token, one.is_suspended) = (Some(token), Some(true)))]);
+        .root([change("bot", |change| (change.add_token, change.is_suspended) = (Some(token), Some(true)))]);
     let file = world.export(None);
     world.apply_file(None, &file.replace("identity bot", "identity bot until 2030-01-01")).unwrap();
     assert!(
@@ -203,7 +203,7 @@ fn apply_preserves_tokens_and_warns_before_revoking_them() {
             .state
             .policy()
             .identity("bot")
-            .is_some_and(|one| one.is_suspended && one.tokens.len() == 1)
+            .is_some_and(|identity| identity.is_suspended && identity.tokens.len() == 1)
     );
     let plan = world.plan(None, &file.replace("identity bot", "")).unwrap();
     assert!(
@@ -229,7 +229,7 @@ fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
     let long = format!("grant ann admin *\n{short}identity ann\nlogin ann jwt corp sub=1\n");
     let effects = world.plan(None, &long).unwrap().effects.listed;
     assert!(
-        effects.iter().any(|one| one.change.is_gain && one.subjects.first == ["corp:Ops"]),
+        effects.iter().any(|effect| effect.change.is_gain && effect.subjects.first == ["corp:Ops"]),
         "{effects:?}"
     );
     for file in [&long, short] {
@@ -237,7 +237,7 @@ fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
         assert_eq!(world.export(None), file);
         assert_eq!(world.plan(None, file).unwrap().changes, []);
     }
-    assert_eq!(world.state.policy().identity("ann").map(|one| one.logins.len()), Some(1));
+    assert_eq!(world.state.policy().identity("ann").map(|identity| identity.logins.len()), Some(1));
     // A suspended user's identity is kept even if it has another login. Otherwise the user could
     // log in again through the provider under a new name.
     world.root([change("ann", |ann| {
@@ -263,7 +263,7 @@ fn plan_too_large_for_audit_log_is_rejected() {
     let world = World::of(&[]);
     let file = |count, width| {
         world.export(None)
-            + &(0..count).map(|at| format!("identity a{at:0width$}\n")).collect::<Vec<_>>().concat()
+            + &(0..count).map(|i| format!("identity a{i:0width$}\n")).collect::<Vec<_>>().concat()
     };
     assert_eq!(
         world.plan(None, &file(PLAN_CHANGES_MAX, 4)).unwrap().changes.len(),

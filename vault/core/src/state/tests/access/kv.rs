@@ -46,12 +46,12 @@ impl World {
     }
 
     pub(super) fn key(&self, name: &str) -> Key {
-        let seen = self.state.secrets().get(id_of(name)).map(|one| one.meta.version_index);
-        Key { name: SecretName::parse(name).unwrap(), id: id_of(name), seen }
+        let seen_index = self.state.secrets().get(id_of(name)).map(|secret| secret.meta.version_index);
+        Key { name: SecretName::parse(name).unwrap(), id: id_of(name), seen: seen_index }
     }
 
     fn put(&self, name: &str, cas: Option<i64>) -> Action {
-        let number = self.state.secrets().get(id_of(name)).map_or(1, |one| one.next);
+        let number = self.state.secrets().get(id_of(name)).map_or(1, |secret| secret.next);
         let key = self.key(name);
         let form = Form::default();
         kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas, origin: None })))
@@ -71,8 +71,8 @@ impl World {
     }
 
     fn readable(&self) -> Vec<u32> {
-        let all = self.state.version_statuses(self.state.secrets().get(id_of(DB)).unwrap());
-        all.iter().filter(|one| one.is_readable(self.now)).map(|one| one.number).collect()
+        let statuses = self.state.version_statuses(self.state.secrets().get(id_of(DB)).unwrap());
+        statuses.iter().filter(|status| status.is_readable(self.now)).map(|status| status.number).collect()
     }
 
     #[track_caller]
@@ -86,8 +86,8 @@ impl World {
 fn check_and_set_compares_with_the_current_version() {
     let mut world = World::with_versions(2);
     world.root([roll_back()]);
-    for wrong in [-1, 0, 2] {
-        world.assert_rejects(world.put(DB, Some(wrong)), "did not match");
+    for wrong_cas in [-1, 0, 2] {
+        world.assert_rejects(world.put(DB, Some(wrong_cas)), "did not match");
     }
     world.root([world.put(DB, Some(1))]);
     world.root([world.mark(Mark::Destroy, 3)]);
@@ -102,14 +102,14 @@ fn action_prepared_for_an_older_state_is_rejected() {
     let first = world.put(DB, None);
     world.write();
     world.write();
-    let late = [
+    let stale = [
         first,
         world.put(DB, None),
         world.mark(Mark::Delete, 2),
         kv(KvAction::Remove(world.key(DB))),
     ];
     world.root([roll_back()]);
-    for action in late {
+    for action in stale {
         assert_eq!(world.apply(None, action), Err(Refusal::NumberTaken));
     }
 }
@@ -147,10 +147,10 @@ fn granted_secret_keeps_a_readable_version() {
 #[test]
 fn version_does_not_expire_while_it_is_granted() {
     let mut world = World::with_versions(0);
-    let after = |secs| RulesChange { delete_after_secs: Some(secs), ..RulesChange::default() };
-    world.assert_rejects(mount("s", after(u64::MAX)), "100 years");
-    world.root([mount("s", after(10)), secret(DB), web()]);
-    world.set_rules(after(99));
+    let delete_after = |secs| RulesChange { delete_after_secs: Some(secs), ..RulesChange::default() };
+    world.assert_rejects(mount("s", delete_after(u64::MAX)), "100 years");
+    world.root([mount("s", delete_after(10)), secret(DB), web()]);
+    world.set_rules(delete_after(99));
     world.write();
     assert_eq!(world.readable(), [1, 2]);
     world.now = world.later(10);
@@ -161,12 +161,12 @@ fn version_does_not_expire_while_it_is_granted() {
 
 #[test]
 fn larger_limit_of_secret_and_mount_applies() {
-    for (own, of_mount, kept) in [(0, 0, 10), (3, 0, 3), (3, 4, 4), (0, 1, 1)] {
+    for (secret_limit, mount_limit, expected) in [(0, 0, 10), (3, 0, 3), (3, 4, 4), (0, 1, 1)] {
         let mut world = World::with_versions(1);
-        world.root([mount("s", keeping(of_mount)), world.mark(Mark::Destroy, 1)]);
-        world.set_rules(keeping(own));
+        world.root([mount("s", keeping(mount_limit)), world.mark(Mark::Destroy, 1)]);
+        world.set_rules(keeping(secret_limit));
         (0..12).for_each(|_| world.write());
-        assert_eq!(world.readable().len(), kept);
+        assert_eq!(world.readable().len(), expected);
         assert_eq!(world.state.secrets().get(id_of(DB)).unwrap().versions.lifecycle(), None);
     }
 }
@@ -230,10 +230,10 @@ fn folders_list_one_level_of_visible_keys() {
         ]
         .map(secret),
     );
-    let keys = |who, folder, after, limit| {
+    let keys = |session, folder, after, limit| {
         world
             .state
-            .keys(&world.rights(who), &Folder::parse(folder).unwrap(), after, limit)
+            .keys(&world.rights(session), &Folder::parse(folder).unwrap(), after, limit)
             .join(" ")
     };
     assert_eq!(keys("boss", "s", "", 9), "a b b-c b/ c c/");
@@ -246,9 +246,9 @@ fn folders_list_one_level_of_visible_keys() {
     for hidden in ["t", "a-1", "s/c", "none"] {
         assert!(world.rights("app").require_within(&Folder::parse(hidden).unwrap()).is_err());
     }
-    let mounts = |who| {
-        let all = world.state.visible_mounts(&world.rights(who)).unwrap();
-        all.iter().map(MountName::as_str).collect::<Vec<_>>().join(" ")
+    let mounts = |session| {
+        let names = world.state.visible_mounts(&world.rights(session)).unwrap();
+        names.iter().map(MountName::as_str).collect::<Vec<_>>().join(" ")
     };
     assert_eq!([mounts("boss"), mounts("app")], ["a-1 coffer s secret t", "coffer s"]);
 }
@@ -287,8 +287,8 @@ fn standby_never_falls_back_to_a_deleted_version() {
     let verifier = || create(granting("web", vec![standby.clone()]));
     world.root([world.mark(Mark::Delete, 1)]);
     world.assert_rejects(verifier(), "undelete");
-    let one = DestroyVersion { id: id_of(DB), number: 3, is_forced: false };
-    let destroy = Action::Secret(SecretAction::DestroyVersion(Class::Secret, one));
+    let target = DestroyVersion { id: id_of(DB), number: 3, is_forced: false };
+    let destroy = Action::Secret(SecretAction::DestroyVersion(Class::Secret, target));
     world.root([pending(3), verifier(), destroy]);
     assert_eq!((world.state.version_of(&standby), world.readable()), (Some(2), vec![2]));
 }

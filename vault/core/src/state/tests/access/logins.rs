@@ -14,8 +14,8 @@ pub(super) fn is_in(world: &World, session: &str) -> bool {
 fn invitation_registers_one_key_within_15_minutes() {
     let mut world = World::of(&[]);
     world.root([invite("alice", "code")]);
-    let mut late = World { now: world.now.plus(INVITATION_NS), ..world.clone() };
-    assert!(late.by("a", log_in("a", "key", Some("code"))).is_err());
+    let mut expired = World { now: world.now.plus(INVITATION_NS), ..world.clone() };
+    assert!(expired.by("a", log_in("a", "key", Some("code"))).is_err());
     assert!(world.by("a", log_in("a", "key", Some("guess"))).is_err());
     assert_eq!(world.by("a", log_in("a", "key", Some("code"))), Ok(()));
     assert!(world.by("b", log_in("b", "thief", Some("code"))).is_err());
@@ -39,7 +39,7 @@ fn session_ends_on_logout_revocation_or_expiry() {
         ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former_manager: false };
     let key = Login::SshKey(Fingerprint(bytes_of("bob")));
     let suspend = change("bob", |bob| bob.is_suspended = Some(true));
-    for ending in [
+    for actions in [
         vec![Action::Access(PolicyChange::Logout(key_of("bob")))],
         vec![suspend, change("bob", |bob| bob.is_suspended = Some(false))],
         vec![change("bob", |bob| bob.remove_login = Some(key))],
@@ -49,8 +49,8 @@ fn session_ends_on_logout_revocation_or_expiry() {
         (0..IDENTITY_SESSIONS_MAX).map(|n| log_in(&n.to_string(), "bob", None)).collect(),
     ] {
         let mut world = World::of(&["bob developer *"]);
-        world.root(ending.clone());
-        assert!(!is_in(&world, "bob") && world.by("bob", secret("a")).is_err(), "{ending:?}");
+        world.root(actions.clone());
+        assert!(!is_in(&world, "bob") && world.by("bob", secret("a")).is_err(), "{actions:?}");
     }
     let mut world = World::of(&["bob developer *"]);
     world.now = world.now.plus(SESSION_NS);

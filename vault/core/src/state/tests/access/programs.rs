@@ -87,8 +87,8 @@ pub(super) fn token_login(session: &str, secret: &str, from: &str) -> Action {
 fn pipeline_session_ends_on_logout_revocation_or_expiry() {
     let root =
         ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former_manager: false };
-    let suspend = |is| change("ci", |ci| ci.is_suspended = Some(is));
-    for ending in [
+    let suspend = |is_suspended| change("ci", |ci| ci.is_suspended = Some(is_suspended));
+    for actions in [
         vec![Action::Access(PolicyChange::Logout(key_of("job")))],
         vec![suspend(true), suspend(false)],
         vec![change("ci", |ci| ci.remove_login = Some(login(CI))), trust("ci", CI)],
@@ -99,8 +99,8 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
         let mut world = world_of(&[]);
         world.root([job("job")]);
         assert_eq!(world.by("job", secret("a")), Ok(()));
-        world.root(ending.clone());
-        assert!(!is_in(&world, "job"), "{ending:?}");
+        world.root(actions.clone());
+        assert!(!is_in(&world, "job"), "{actions:?}");
     }
     let mut world = world_of(&[]);
     world.root([job("job")]);
@@ -112,8 +112,8 @@ fn many_pipeline_jobs_do_not_evict_other_sessions() {
     let mut world = world_of(&["bob"]);
     world.root((0..1_000).map(|n| job(&n.to_string())));
     assert!(is_in(&world, "0") && is_in(&world, "999") && is_in(&world, "bob"));
-    for taken in ["0", "bob"] {
-        assert!(world.by(taken, job(taken)).is_err(), "a session cannot change owner");
+    for session in ["0", "bob"] {
+        assert!(world.by(session, job(session)).is_err(), "a session cannot change owner");
     }
     assert!(world.by("0", log_in("0", "bob", None)).is_err());
 }
@@ -121,13 +121,13 @@ fn many_pipeline_jobs_do_not_evict_other_sessions() {
 #[test]
 fn unsafe_duplicate_or_unknown_issuer_login_is_rejected() {
     let mut world = world_of(&[]);
-    for (text, why) in [
+    for (text, reason) in [
         ("jwt github repository_id=1", "needs environment=NAME"),
         (CI, "already belongs to another identity"),
         ("jwt other sub=a", "there is no issuer other"),
     ] {
         let refusal = world.apply(None, trust("new", text)).unwrap_err().to_string();
-        assert!(refusal.contains(why), "{refusal}");
+        assert!(refusal.contains(reason), "{refusal}");
     }
 }
 
@@ -155,7 +155,7 @@ fn issuers_logins_and_tokens_allow_no_privilege_escalation() {
     ]);
     let other = "jwt github repository_id=2 environment=e";
     for action in [set(github()), set(corp()), trust("ci", other), token("ci", "t", HOUR)] {
-        let allowed = ["lead", "temp", "boss"].map(|who| world.by(who, action.clone()).is_ok());
+        let allowed = ["lead", "temp", "boss"].map(|session| world.by(session, action.clone()).is_ok());
         assert_eq!(allowed, [false, false, true], "{action:?}");
     }
     assert!(world.by("lead", unset(corp(), true)).is_err());
@@ -174,9 +174,9 @@ fn token_works_from_its_networks_until_expired_or_removed() {
             .ends_with("may not be used from 11.0.0.1")
     );
     world.root([token_login("a", "short", "10.0.0.1"), token_login("b", "long", "10.0.0.1")]);
-    let from =
+    let allows_from =
         |address: &str| world.rights("b").require_login_from(address.parse().unwrap()).is_ok();
-    assert!(from("10.9.9.9") && !from("11.0.0.1"));
+    assert!(allows_from("10.9.9.9") && !allows_from("11.0.0.1"));
     assert!(world.apply(None, token("ci", "third", HOUR)).is_err());
     world.now = Timestamp::from_nanos(HOUR / 2);
     assert!(
@@ -187,11 +187,11 @@ fn token_works_from_its_networks_until_expired_or_removed() {
     assert!(is_in(&world, "b"));
     world.root([change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("long"))))]);
     assert!(world.state.policy().session(&key_of("b")).is_none());
-    for (hours, noted) in [(1, 1), (23, 1), (25, 25)] {
+    for (hours, recorded_hours) in [(1, 1), (23, 1), (25, 25)] {
         world.now = Timestamp::from_nanos(hours * HOUR);
         world.root([token_login(&hours.to_string(), "third", "10.0.0.1")]);
         let used_at = world.state.policy().identity("ci").unwrap().tokens[0].used_at;
-        assert_eq!(used_at, Some(Timestamp::from_nanos(noted * HOUR)));
+        assert_eq!(used_at, Some(Timestamp::from_nanos(recorded_hours * HOUR)));
     }
 }
 
@@ -235,8 +235,8 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
         "groups apply only to the login that presented them"
     );
     let invited = |sub| {
-        jwt_login(sub, &format!("jwt corp sub={sub}"), |it| {
-            it.code = Some(CodeDigest(bytes_of("code")));
+        jwt_login(sub, &format!("jwt corp sub={sub}"), |entry| {
+            entry.code = Some(CodeDigest(bytes_of("code")));
         })
     };
     world.root([invited("a")]);

@@ -36,12 +36,12 @@ fn some_binding() -> impl Strategy<Value = Binding> {
 fn access_action() -> impl Strategy<Value = Action> {
     let person = || select(&PEOPLE_HERE[..]);
     prop_oneof![
-        4 => some_binding().prop_map(|one| Action::Access(PolicyChange::Grant(one))),
-        1 => some_binding().prop_map(|one| Action::Access(PolicyChange::Revoke(one))),
+        4 => some_binding().prop_map(|binding| Action::Access(PolicyChange::Grant(binding))),
+        1 => some_binding().prop_map(|binding| Action::Access(PolicyChange::Revoke(binding))),
         2 => (select(&GROUPS[..]), person()).prop_map(|(group, member)| join(group, member)),
         1 => person().prop_map(|name| invite(name, "stolen")),
-        1 => (person(), end()).prop_map(|(name, until)| change(name, |one| one.until = Some(until))),
-        1 => (person(), any::<bool>()).prop_map(|(name, is)| change(name, |one| one.is_suspended = Some(is))),
+        1 => (person(), end()).prop_map(|(name, until)| change(name, |change| change.until = Some(until))),
+        1 => (person(), any::<bool>()).prop_map(|(name, is_suspended)| change(name, |change| change.is_suspended = Some(is_suspended))),
     ]
 }
 
@@ -61,13 +61,13 @@ fn world() -> impl Strategy<Value = World> {
 }
 
 impl std::fmt::Debug for World {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let people = self
             .state
             .policy()
             .identities()
-            .map(|one| (&one.name, &one.groups, one.until, one.is_suspended));
-        out.debug_list()
+            .map(|identity| (&identity.name, &identity.groups, identity.until, identity.is_suspended));
+        f.debug_list()
             .entries(self.state.policy().bindings().map(ToString::to_string))
             .entries(people)
             .finish()
@@ -78,32 +78,32 @@ impl std::fmt::Debug for World {
 /// is a reference implementation that does not use `Rights`.
 fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static str)> {
     let rights = world.rights(session);
-    let Some(identity) = rights.identity().filter(|one| !one.is_suspended) else {
+    let Some(identity) = rights.identity().filter(|identity| !identity.is_suspended) else {
         return Vec::new();
     };
-    let own =
-        |one: &&Binding| one.subject == identity.name || identity.groups.contains(&one.subject);
-    let mut all = Vec::new();
-    for (one, secs) in world
+    let applies =
+        |binding: &&Binding| binding.subject == identity.name || identity.groups.contains(&binding.subject);
+    let mut allowed = Vec::new();
+    for (binding, secs) in world
         .state
         .policy()
         .bindings()
-        .filter(own)
-        .flat_map(|one| [1, 100, 200].map(|secs| (one, secs)))
+        .filter(applies)
+        .flat_map(|binding| [1, 100, 200].map(|secs| (binding, secs)))
     {
-        let at = Timestamp::from_nanos(secs * SECOND);
-        let pattern = one.names.as_str();
-        for (verb, kind, name) in questions().filter(|_| at < one.until.min(identity.until)) {
+        let time = Timestamp::from_nanos(secs * SECOND);
+        let pattern = binding.names.as_str();
+        for (verb, kind, name) in questions().filter(|_| time < binding.until.min(identity.until)) {
             let folded = name.to_lowercase();
-            let fits = match (kind.has_names(), pattern.strip_suffix('*')) {
+            let is_match = match (kind.has_names(), pattern.strip_suffix('*')) {
                 (false, _) => verb == Verb::See || pattern == "*",
                 (true, Some(prefix)) => folded.starts_with(prefix),
                 (true, None) => folded == pattern,
             };
-            all.extend((fits && one.role.has(verb, kind)).then_some((at, verb, kind, name)));
+            allowed.extend((is_match && binding.role.has(verb, kind)).then_some((time, verb, kind, name)));
         }
     }
-    all
+    allowed
 }
 
 fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
@@ -113,8 +113,8 @@ fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
         (Verb::Use, Of::Secret),
         (Verb::Write, Of::Access),
     ];
-    let named = rights.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
-    named.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
+    let named_questions = rights.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
+    named_questions.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
 }
 
 /// An action that one of the colluding users attempts.
@@ -139,12 +139,12 @@ fn batches() -> BoxedStrategy<Attempt> {
 }
 
 impl World {
-    fn attempt(&mut self, session: &str, all: &[String], attempt: Attempt) -> Result<(), Refusal> {
+    fn attempt(&mut self, session: &str, sessions: &[String], attempt: Attempt) -> Result<(), Refusal> {
         let name = |world: &Self, session: &str| {
             world
                 .rights(session)
                 .identity()
-                .map_or_else(|| "nobody".to_owned(), |one| one.name.to_string())
+                .map_or_else(|| "nobody".to_owned(), |identity| identity.name.to_string())
         };
         match attempt {
             Attempt::Single(action) => self.by(session, action),
@@ -161,11 +161,11 @@ impl World {
                     session,
                     asking(&id, &format!("{requester} {role} {names}"), until.secs().min(300) - 1),
                 )?;
-                for other in all {
-                    let by = name(self, other);
-                    let approved = self.by(other, closing(&id, Closed::Approved, Some(&by)));
+                for other in sessions {
+                    let approver = name(self, other);
+                    let approved = self.by(other, closing(&id, Closed::Approved, Some(&approver)));
                     assert!(
-                        approved.is_err() || by != requester,
+                        approved.is_err() || approver != requester,
                         "{requester} approved their own request"
                     );
                 }
@@ -181,20 +181,20 @@ fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Re
     let history = prop::collection::vec((any::<prop::sample::Index>(), attempts), 1..12);
     check(bug, (world(), history), |(mut world, history)| {
         let mut sessions = vec!["ann".to_owned(), "ben".to_owned()];
-        let all = |world: &World, sessions: &[String]| {
-            sessions.iter().flat_map(|one| expected(world, one)).collect::<Vec<_>>()
+        let all_rights = |world: &World, sessions: &[String]| {
+            sessions.iter().flat_map(|session| expected(world, session)).collect::<Vec<_>>()
         };
         // Invalidate root's invitations, which the two users would not know.
         world.root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
-        let before = all(&world, &sessions);
-        for (who, attempt) in history {
-            if world.attempt(who.get::<String>(&sessions), &sessions, attempt).is_ok() {
+        let before = all_rights(&world, &sessions);
+        for (session_index, attempt) in history {
+            if world.attempt(session_index.get::<String>(&sessions), &sessions, attempt).is_ok() {
                 let new = format!("new-{}", sessions.len());
                 sessions
                     .extend(world.by(&new, log_in(&new, &new, Some("stolen"))).ok().map(|()| new));
             }
         }
-        let gained = all(&world, &sessions).into_iter().find(|right| !before.contains(right));
+        let gained = all_rights(&world, &sessions).into_iter().find(|right| !before.contains(right));
         prop_assert_eq!(gained, None);
         Ok(())
     })
@@ -207,11 +207,11 @@ fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
         let rights = world.rights("ann");
         let expected = expected(&world, "ann");
         for (verb, kind, name) in questions() {
-            let may = expected.contains(&(world.now, verb, kind, name));
-            prop_assert_eq!(rights.may(verb, kind, name), may, "{} {}/{}", verb, kind, name);
+            let is_allowed = expected.contains(&(world.now, verb, kind, name));
+            prop_assert_eq!(rights.may(verb, kind, name), is_allowed, "{} {}/{}", verb, kind, name);
             prop_assert_eq!(
                 rights.binding_for(&RequiredRight::new(verb, kind, name)).is_some(),
-                may
+                is_allowed
             );
             if verb == Verb::Read {
                 prop_assert_eq!(
@@ -221,7 +221,7 @@ fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
                             Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]))
                         )
                         .is_empty(),
-                    may
+                    is_allowed
                 );
             }
         }
@@ -231,14 +231,14 @@ fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
 
 /// Checks that a caller who changes a service's command may use all of its old and new secrets.
 fn check_use_required(bug: Option<Bug>) -> Result<(), String> {
-    let wanted = (select(&SERVICES_HERE[..]), prop::sample::subsequence(&SECRETS[..], 0..3));
-    check(bug, (world(), wanted), |(world, (service, secrets))| {
+    let specs = (select(&SERVICES_HERE[..]), prop::sample::subsequence(&SECRETS[..], 0..3));
+    check(bug, (world(), specs), |(world, (service, secrets))| {
         let spec = with(reading(service, &secrets), |task| task.command = vec!["leak".into()]);
         let before = &world.state.services().get(id_of(service)).unwrap().spec.task.grants;
         let mut grants = before.iter().chain(&spec.task.grants);
-        let may =
-            grants.all(|one| world.rights("ann").may(Verb::Use, Of::Secret, one.name.as_str()));
-        prop_assert!(may || !world.error_for("ann", update(spec.clone())).is_empty());
+        let may_use =
+            grants.all(|grant| world.rights("ann").may(Verb::Use, Of::Secret, grant.name.as_str()));
+        prop_assert!(may_use || !world.error_for("ann", update(spec.clone())).is_empty());
         Ok(())
     })
 }
@@ -248,11 +248,11 @@ fn check_use_required(bug: Option<Bug>) -> Result<(), String> {
 fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
     check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
         let read = Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
-        while let Some(one) =
+        while let Some(binding) =
             world.rights("ann").binding_for(&RequiredRight::new(Verb::Read, Of::Secret, name))
         {
             prop_assert_eq!(world.state.judge(&world.rights("ann"), &read, world.now), Ok(()));
-            world.root([Action::Access(PolicyChange::Revoke(one.clone()))]);
+            world.root([Action::Access(PolicyChange::Revoke(binding.clone()))]);
         }
         prop_assert!(world.by("ann", read).is_err());
         Ok(())
@@ -263,7 +263,7 @@ fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
 fn check<S: Strategy>(
     bug: Option<Bug>,
     cases: S,
-    holds: impl Fn(S::Value) -> Verdict,
+    property: impl Fn(S::Value) -> Verdict,
 ) -> Result<(), String> {
     let mut config = Config { failure_persistence: None, ..Config::default() };
     if bug.is_some() {
@@ -272,7 +272,7 @@ fn check<S: Strategy>(
     let mut runner =
         TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     planted::IN_THIS_TEST.set(bug);
-    let verdict = runner.run(&cases, holds).map_err(|error| error.to_string());
+    let verdict = runner.run(&cases, property).map_err(|error| error.to_string());
     planted::IN_THIS_TEST.set(None);
     verdict
 }
@@ -281,19 +281,19 @@ fn check<S: Strategy>(
 fn colluding_users_cannot_gain_new_rights() {
     let mixed = prop_oneof![2 => singles(), 1 => requests(), 1 => batches()];
     assert_eq!(check_no_escalation(None, mixed.boxed()), Ok(()));
-    for (way, attempts) in
+    for (strategy, attempts) in
         [("singles", singles()), ("requests", requests()), ("batches", batches())]
     {
-        assert_eq!(check_no_escalation(None, attempts.clone()), Ok(()), "{way}");
-        assert!(check_no_escalation(Some(Bug::GrantOutlivesGranter), attempts).is_err(), "{way}");
+        assert_eq!(check_no_escalation(None, attempts.clone()), Ok(()), "{strategy}");
+        assert!(check_no_escalation(Some(Bug::GrantOutlivesGranter), attempts).is_err(), "{strategy}");
     }
 }
 
 #[test]
 fn applying_an_export_reproduces_the_policy_as_planned() {
-    let checked = check(None, (world(), world()), |(mut world, mut other)| {
-        for one in [&mut world, &mut other] {
-            one.root(PEOPLE_HERE.map(|name| change(name, |it| it.is_suspended = Some(false))));
+    let verdict = check(None, (world(), world()), |(mut world, mut other)| {
+        for world in [&mut world, &mut other] {
+            world.root(PEOPLE_HERE.map(|name| change(name, |change| change.is_suspended = Some(false))));
         }
         let before = world.clone();
         let file = other.export(None);
@@ -301,8 +301,8 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
         world.root([Action::Access(PolicyChange::Apply(plan.batch))]);
         prop_assert_eq!(world.export(None), file.as_str());
         prop_assert_eq!(world.plan(None, &file).unwrap().changes, []);
-        let named = questions().filter(|(_, kind, _)| kind.has_names());
-        for (verb, kind, name) in named {
+        let named_questions = questions().filter(|(_, kind, _)| kind.has_names());
+        for (verb, kind, name) in named_questions {
             let may = |world: &World| {
                 world
                     .state
@@ -312,27 +312,27 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
             };
             let matches = |is_gain, index: usize| {
                 let effect = &plan.effects.listed[index];
-                let it = &effect.change;
-                (it.is_gain, it.kind, it.from) == (is_gain, kind, None)
-                    && it.verbs.contains(&verb)
-                    && it.names.covers(name)
-                    && !it.except.iter().any(|names| names.covers(name))
-                    && effect.subjects.first.iter().any(|one| one == "ann")
+                let change = &effect.change;
+                (change.is_gain, change.kind, change.from) == (is_gain, kind, None)
+                    && change.verbs.contains(&verb)
+                    && change.names.covers(name)
+                    && !change.except.iter().any(|names| names.covers(name))
+                    && effect.subjects.first.iter().any(|name| name == "ann")
             };
-            let is_told =
+            let is_listed =
                 |is_gain| (0..plan.effects.listed.len()).any(|index| matches(is_gain, index));
-            let was = may(&before);
-            let is = may(&world);
-            prop_assert!(was == is || is_told(is), "the plan omits {} {}/{}", verb, kind, name);
+            let was_allowed = may(&before);
+            let is_allowed = may(&world);
+            prop_assert!(was_allowed == is_allowed || is_listed(is_allowed), "the plan omits {} {}/{}", verb, kind, name);
             prop_assert!(
-                is || !is_told(true),
+                is_allowed || !is_listed(true),
                 "the plan wrongly lists {} {}/{} as gained",
                 verb,
                 kind,
                 name
             );
             prop_assert!(
-                was || !is_told(false),
+                was_allowed || !is_listed(false),
                 "the plan wrongly lists {} {}/{} as lost",
                 verb,
                 kind,
@@ -341,13 +341,13 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
         }
         Ok(())
     });
-    assert_eq!(checked, Ok(()));
+    assert_eq!(verdict, Ok(()));
 }
 
 #[test]
 fn policy_file_assertions_agree_with_the_cluster() {
-    let checked = check(None, world(), |mut world| {
-        world.root([change("ann", |one| one.is_suspended = Some(false))]);
+    let verdict = check(None, world(), |mut world| {
+        world.root([change("ann", |change| change.is_suspended = Some(false))]);
         let rights = world.state.policy().rights_of_subject(&subject("ann"), world.now);
         let line = |is_true: bool, (verb, kind, name): (Verb, Of, &str)| {
             let word = if rights.may(verb, kind, name) == is_true { "can" } else { "cannot" };
@@ -362,7 +362,7 @@ fn policy_file_assertions_agree_with_the_cluster() {
         prop_assert_eq!(file.failures(&lines(false), world.now).len(), questions().count());
         Ok(())
     });
-    assert_eq!(checked, Ok(()));
+    assert_eq!(verdict, Ok(()));
 }
 
 #[test]
@@ -385,12 +385,12 @@ fn command_fails_if_right_is_revoked_before_apply() {
 
 #[test]
 fn bindings_are_additive_and_order_independent() {
-    let lasting = prop::collection::vec(
-        some_binding().prop_map(|one| Binding { until: FOREVER, ..one }),
+    let permanent = prop::collection::vec(
+        some_binding().prop_map(|binding| Binding { until: FOREVER, ..binding }),
         1..5,
     );
-    let checked = check(None, (world(), lasting), |(world, more)| {
-        let answers = |world: &World| {
+    let verdict = check(None, (world(), permanent), |(world, extra)| {
+        let decisions = |world: &World| {
             questions()
                 .map(|(verb, kind, name)| world.rights("ann").may(verb, kind, name))
                 .collect::<Vec<_>>()
@@ -398,35 +398,35 @@ fn bindings_are_additive_and_order_independent() {
         let granted = |bindings: Vec<&Binding>| {
             let mut world = world.clone();
             world.root(
-                bindings.into_iter().map(|one| Action::Access(PolicyChange::Grant(one.clone()))),
+                bindings.into_iter().map(|binding| Action::Access(PolicyChange::Grant(binding.clone()))),
             );
-            answers(&world)
+            decisions(&world)
         };
-        let after = granted(more.iter().collect());
-        prop_assert!(answers(&world).iter().zip(&after).all(|(before, after)| before <= after));
-        prop_assert_eq!(granted(more.iter().chain(&more).rev().collect()), after);
+        let after = granted(extra.iter().collect());
+        prop_assert!(decisions(&world).iter().zip(&after).all(|(before, after)| before <= after));
+        prop_assert_eq!(granted(extra.iter().chain(&extra).rev().collect()), after);
         Ok(())
     });
-    assert_eq!(checked, Ok(()));
+    assert_eq!(verdict, Ok(()));
 }
 
 #[test]
 fn lists_and_lookups_treat_hidden_objects_as_missing() {
-    let checked = check(None, world(), |world| {
+    let verdict = check(None, world(), |world| {
         let rights = world.rights("ann");
         let state = &world.state;
-        let mut without = world.clone();
-        without.root(
+        let mut without_hidden = world.clone();
+        without_hidden.root(
             SERVICES_HERE.map(|name| Action::Service(ServiceAction::Remove(id_of(name).into()))),
         );
         let hidden = SECRETS.into_iter().filter(|name| !rights.may(Verb::See, Of::Secret, name));
-        without.root(
+        without_hidden.root(
             hidden.map(|name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)))),
         );
         for after in SECRETS.into_iter().chain(["", "a-", "zz"]).map(Folded::of) {
             let listed = rights.list(Of::Secret, state.secrets(), Some(&after));
             prop_assert!(
-                listed.eq(without.state.secrets().page(Some(&after), usize::MAX)),
+                listed.eq(without_hidden.state.secrets().page(Some(&after), usize::MAX)),
                 "after {}",
                 after
             );
@@ -434,11 +434,11 @@ fn lists_and_lookups_treat_hidden_objects_as_missing() {
         let ids = SECRETS.map(|name| id_of(name).to_string());
         let prefixes = ids.iter().flat_map(|id| [1, 2, 4, 25].map(|length| id.split_at(length).0));
         for reference in prefixes.chain(SECRETS) {
-            let [one, other] = [state, &without.state]
+            let [actual, expected] = [state, &without_hidden.state]
                 .map(|state| rights.find_secret(state, Class::Secret, reference));
-            prop_assert_eq!(one, other);
+            prop_assert_eq!(actual, expected);
         }
         Ok(())
     });
-    assert_eq!(checked, Ok(()));
+    assert_eq!(verdict, Ok(()));
 }

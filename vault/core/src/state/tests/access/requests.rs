@@ -7,21 +7,21 @@ use crate::limits::IDENTITY_REQUESTS_MAX;
 
 fn asking_for(id: &str, text: &str, duration_secs: u64, reason: &str) -> Action {
     let Binding { subject, role, names, .. } = binding(text, FOREVER);
-    let wanted = RequestedGrant { subject, role, names, duration_secs, reason: Note::new(reason) };
-    Action::Access(PolicyChange::Request(RequestChange::Open(id_of(id), wanted)))
+    let requested = RequestedGrant { subject, role, names, duration_secs, reason: Note::new(reason) };
+    Action::Access(PolicyChange::Request(RequestChange::Open(id_of(id), requested)))
 }
 
 pub(super) fn asking(id: &str, text: &str, duration_secs: u64) -> Action {
     asking_for(id, text, duration_secs, "incident 7")
 }
 
-pub(super) fn closing(id: &str, verdict: Verdict, by: Option<&str>) -> Action {
-    let decision = Decision { verdict, by: by.map(subject) };
+pub(super) fn closing(id: &str, verdict: Verdict, decider: Option<&str>) -> Action {
+    let decision = Decision { verdict, by: decider.map(subject) };
     Action::Access(PolicyChange::Request(RequestChange::Close(id_of(id), decision)))
 }
 
-fn approving(by: &str) -> Action {
-    closing("r", Verdict::Approved, Some(by))
+fn approving(approver: &str) -> Action {
+    closing("r", Verdict::Approved, Some(approver))
 }
 
 /// Returns a cluster in which `ci` has requested read access to the shop's secrets for ten minutes.
@@ -42,18 +42,18 @@ fn assert_says(refusal: &str, expected: &str) {
 #[test]
 fn approval_grants_the_requested_role_once_starting_now() {
     let mut world = waiting();
-    let reads = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
+    let can_read = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
     world.now = world.later(3_000);
-    assert!(!reads(&world));
+    assert!(!can_read(&world));
     let attribution = world.state.attribute(&world.rights("lead"), &approving("lead")).unwrap();
     let detail = format!("request {} approved: ci reader 'shop-*' --for 10m", id_of("r"));
     assert_eq!((attribution.detail, attribution.note.as_str()), (detail, "incident 7"));
     world.by("lead", approving("lead")).unwrap();
     world.now = world.later(599);
-    assert!(reads(&world));
+    assert!(can_read(&world));
     assert_says(&world.error_for("boss", approving("boss")), "was already approved");
     world.now = world.later(1);
-    assert!(!reads(&world));
+    assert!(!can_read(&world));
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn only_authorized_callers_can_close_a_request() {
     use Verdict::{Approved, Denied, Withdrawn};
     let mut world = waiting();
     world.root([give("app admin shop-*", world.later(60)), give("ops admin bank-*", FOREVER)]);
-    for (session, verdict, by, expected) in [
+    for (session, verdict, decider, expected) in [
         ("boss", Approved, "boss", ""),
         ("ci", Approved, "ci", "cannot approve your own"),
         ("ci", Approved, "lead", "on behalf of another identity"),
@@ -74,12 +74,12 @@ fn only_authorized_callers_can_close_a_request() {
         ("ci", Withdrawn, "ci", ""),
         ("lead", Withdrawn, "lead", "only ci can withdraw"),
     ] {
-        assert_says(&world.error_for(session, closing("r", verdict, Some(by))), expected);
+        assert_says(&world.error_for(session, closing("r", verdict, Some(decider))), expected);
     }
-    let seen = |session| {
+    let count_visible = |session| {
         world.state.policy().requests_for(&world.rights(session), None, world.now).count()
     };
-    assert_eq!(["ci", "lead", "audit", "dev", "ops"].map(seen), [1, 1, 1, 0, 0]);
+    assert_eq!(["ci", "lead", "audit", "dev", "ops"].map(count_visible), [1, 1, 1, 0, 0]);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn self_approval_is_rejected_through_any_route() {
             "cannot approve requests, because ci could be acting through them",
         );
     }
-    world.root([change("ci", |one| one.add_login = Some(Login::User(node, 1000)))]);
+    world.root([change("ci", |change| change.add_login = Some(Login::User(node, 1000)))]);
     let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
     assert_says(&refusal.to_string(), "cannot approve your own");
     assert_says(&world.error_for("lead", approving("lead")), "could log in as the approver");
@@ -117,19 +117,19 @@ fn self_approval_is_rejected_through_any_route() {
 
 #[test]
 fn request_expires_after_an_hour_or_with_its_identity() {
-    let gone = |change: fn(&mut World), expected| {
+    let assert_approval = |change: fn(&mut World), expected| {
         let mut world = waiting();
         change(&mut world);
         assert_says(&world.error_for("lead", approving("lead")), expected);
     };
-    gone(|world| world.now = world.later(3_599), "");
-    gone(|world| world.now = world.later(3_600), "expire after an hour");
-    gone(|world| world.root([change("ci", |one| one.is_suspended = Some(true))]), "is suspended");
-    gone(|world| world.root([closing("r", Verdict::Denied, None)]), "was already denied");
-    gone(
+    assert_approval(|world| world.now = world.later(3_599), "");
+    assert_approval(|world| world.now = world.later(3_600), "expire after an hour");
+    assert_approval(|world| world.root([change("ci", |change| change.is_suspended = Some(true))]), "is suspended");
+    assert_approval(|world| world.root([closing("r", Verdict::Denied, None)]), "was already denied");
+    assert_approval(
         |world| {
-            let namesake = change("ci", |one| {
-                (one.id, one.invite) = (id_of("new"), Some(CodeDigest([1; 32])));
+            let namesake = change("ci", |change| {
+                (change.id, change.invite) = (id_of("new"), Some(CodeDigest([1; 32])));
             });
             world.root([Action::Access(PolicyChange::Remove(subject("ci"))), namesake]);
         },
@@ -167,5 +167,5 @@ fn approval_does_not_shorten_an_existing_binding() {
     let mut world = waiting();
     world.root([give("ci reader shop-*", FOREVER)]);
     world.by("lead", approving("lead")).unwrap();
-    assert!(world.state.policy().bindings().all(|one| one.until == FOREVER));
+    assert!(world.state.policy().bindings().all(|binding| binding.until == FOREVER));
 }

@@ -86,11 +86,11 @@ impl World {
     }
 
     fn exit(&mut self, task: TaskId, code: i32) {
-        let known = self.state.tasks().get(task).unwrap();
+        let existing = self.state.tasks().get(task).unwrap();
         let state = if code == 0 { TaskState::Complete } else { TaskState::Failed };
-        let status = TaskStatus { state, exit_code: Some(code), ..known.status.clone() };
+        let status = TaskStatus { state, exit_code: Some(code), ..existing.status.clone() };
         let report = TaskReport { task, status, held: None, seen: 0 };
-        self.root([Action::Service(ServiceAction::ReportTasks(known.node, vec![report]))]);
+        self.root([Action::Service(ServiceAction::ReportTasks(existing.node, vec![report]))]);
     }
 
     fn run_job(&mut self, code: i32) -> Vec<String> {
@@ -214,10 +214,10 @@ fn failed_canary_halts_until_an_operator_decides() {
 #[test]
 fn schedule_needs_rights_and_a_suitable_job() {
     let mut world = shop();
-    let blind = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-blind", "current") };
-    world.root([create(blind), create(ServiceSpec { replicas: 0, ..job() })]);
+    let no_standby = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-blind", "current") };
+    world.root([create(no_standby), create(ServiceSpec { replicas: 0, ..job() })]);
     let users = Users::parse("a,b").ok();
-    for (who, schedule, error) in [
+    for (session, schedule, expected) in [
         ("ci", daily(""), "shop-db"),
         ("dev", daily("bank-job"), "bank-job"),
         ("dev", Schedule::every(3_599), "once an hour"),
@@ -227,8 +227,8 @@ fn schedule_needs_rights_and_a_suitable_job() {
         ("dev", Schedule { users, ..daily("shop-later") }, "must have the fields"),
         ("dev", Schedule { length: 7, ..daily("") }, "--rotate-length"),
     ] {
-        let found = world.error_for(who, ask(RotationChange::Set(schedule)));
-        assert!(found.contains(error), "{error}: {found}");
+        let error = world.error_for(session, ask(RotationChange::Set(schedule)));
+        assert!(error.contains(expected), "{expected}: {error}");
     }
     world.by("boss", ask(RotationChange::Set(daily("bank-job")))).unwrap();
     assert!(world.take_steps()[0].contains("job bank-job does not exist"));
@@ -295,12 +295,12 @@ fn restored_job_does_not_run_while_paused() {
 #[test]
 fn setting_the_time_back_repairs_a_schedule() {
     let mut world = due(daily("shop-job"));
-    let right_time = world.now;
+    let correct_time = world.now;
     world.now = world.later(400 * DAY);
     world.root([ask(RotationChange::Start)]);
     world.take_steps();
     world.run_job(0);
-    world.set_back(right_time);
+    world.set_back(correct_time);
     assert_eq!(world.rotation().next_at, world.later(DAY));
     assert_eq!(world.rotation().last_at, Some(world.now));
 }

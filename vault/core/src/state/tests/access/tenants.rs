@@ -14,9 +14,9 @@ fn automatic_rollback_requires_the_authors_rights() {
         world.by("ci", update(reading("shop-web", &["shop-key"]))).unwrap();
         let since = world.state.index();
         world.root(is_revoked.then(|| take("ci deployer shop-*")));
-        let turn = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
+        let transition = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
         world.root([Action::Service(ServiceAction::ChangeTasks(vec![
-            TaskChange::UpdateTransition(id.into(), since, turn),
+            TaskChange::UpdateTransition(id.into(), since, transition),
         ]))]);
         let service = world.state.services().get(id).unwrap();
         assert_eq!(service.spec.task.grants[0].name.as_str(), expected);
@@ -37,17 +37,17 @@ fn quota_uses_broadest_prefix_and_counts_pending_changes() {
     world.root([invite("sub", "sub"), log_in("sub", "sub", Some("sub"))]);
     world.by("lead", give("sub developer shop-a-*", FOREVER)).unwrap();
     let action = create(ServiceSpec { replicas: 5, ..reading("shop-a-web", &[]) });
-    let prefixes = |who| world.state.charged_prefixes(&world.rights(who), &action, world.now);
+    let prefixes = |session| world.state.charged_prefixes(&world.rights(session), &action, world.now);
     assert_eq!(prefixes("boss"), []);
     let [prefix] = &prefixes("sub")[..] else { panic!("expected exactly one charged prefix") };
-    let own = world.state.growth(&action);
-    let judge = |other: &str, tasks| {
-        let under_way = [(prefix.clone(), own), (Names::parse(other).unwrap(), own)];
+    let growth = world.state.growth(&action);
+    let check_share = |other: &str, tasks| {
+        let in_flight = [(prefix.clone(), growth), (Names::parse(other).unwrap(), growth)];
         let share = Growth { memory_bytes: u64::MAX, tasks };
-        world.state.check_prefix_share(prefix, own, &under_way, share)
+        world.state.check_prefix_share(prefix, growth, &in_flight, share)
     };
-    assert_eq!([judge("bank-*", 7), judge("shop-b-*", 12)], [Ok(()), Ok(())]);
-    assert_eq!(judge("shop-b-*", 11), Err(CapacityError::TaskShare { asked: 12, share: 11 }));
+    assert_eq!([check_share("bank-*", 7), check_share("shop-b-*", 12)], [Ok(()), Ok(())]);
+    assert_eq!(check_share("shop-b-*", 11), Err(CapacityError::TaskShare { asked: 12, share: 11 }));
 }
 
 #[test]
@@ -85,9 +85,9 @@ fn command_cost_grows_with_affected_objects_and_tasks() {
             vec![NewVersion { id: id_of(name), ..new_version(0, 2) }],
         ))
     };
-    let many =
+    let large_batch =
         Action::Secret(SecretAction::Create(Class::Secret, vec![new_secret(0, "shop-new"); 1_000]));
-    let actions = [secret("shop-new"), rotate("shop-db"), many, create(reading("shop-new", &[]))];
+    let actions = [secret("shop-new"), rotate("shop-db"), large_batch, create(reading("shop-new", &[]))];
     assert_eq!(actions.map(|action| state.cost(&action)), [1, 5, COST_MAX, COST_MAX]);
 }
 
@@ -100,18 +100,18 @@ fn rollback_capacity_stays_reserved_until_update_finishes() {
     small.update.on_failure = FailureAction::Rollback;
     world.by("ci", update(small)).unwrap();
     let since = world.state.index();
-    let has_room = |world: &World| {
-        let own = Growth { memory_bytes: 0, tasks: 1 };
+    let has_capacity = |world: &World| {
+        let growth = Growth { memory_bytes: 0, tasks: 1 };
         let team = Names::parse("shop-*").unwrap();
-        world.state.check_prefix_share(&team, own, &[], Growth { tasks: 100, ..own }).is_ok()
+        world.state.check_prefix_share(&team, growth, &[], Growth { tasks: 100, ..growth }).is_ok()
     };
-    assert!(!has_room(&world));
+    assert!(!has_capacity(&world));
     world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::UpdateTransition(
         id.into(),
         since,
         UpdateTransition::Finish,
     )]))]);
-    assert!(has_room(&world));
+    assert!(has_capacity(&world));
 }
 
 #[test]

@@ -88,19 +88,19 @@ fn setting_back_restores_only_credentials_from_before_the_jump() {
         world.add_token("early", "early", 90 * DAY);
         world.root([log_in("left", "dev", None)]);
         world.root([Action::Access(PolicyChange::Logout(key_of("left")))]);
-        let right_time = world.later(10);
+        let correct_time = world.later(10);
         world.tick(jump, 0);
         assert!(!is_in(&world, "dev"));
         world.add_token("late", "late", 30 * DAY);
         world.root([log_in("during", "dev", None), give("dev reader bank-*", world.later(HOUR))]);
-        let revived = world.state.revived_at(world.now, right_time).listed;
+        let revived = world.state.revived_at(world.now, correct_time).listed;
         let lists = |text| revived.iter().any(|(description, _)| description.contains(text));
         assert_eq!(
             [lists("dev's session"), lists("of early"), lists("of late")],
             [true, jump > 90 * DAY, false]
         );
 
-        world.set_back(right_time);
+        world.set_back(correct_time);
         assert!(!world.is_on_hold());
         assert_eq!(["dev", "during", "left"].map(|key| is_in(&world, key)), [true, true, false]);
         assert!(world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
@@ -109,7 +109,7 @@ fn setting_back_restores_only_credentials_from_before_the_jump() {
         for (days, expected) in
             [(29, [true, true]), (30, [true, false]), (89, [true, false]), (90, [false, false])]
         {
-            world.now = right_time.plus(days * DAY * SECOND);
+            world.now = correct_time.plus(days * DAY * SECOND);
             assert_eq!(
                 ["early", "late"].map(|secret| world.accepts_token(secret)),
                 expected,
@@ -124,11 +124,11 @@ fn setting_back_tells_an_outage_from_a_later_jump() {
     let mut world = shop();
     world.tick(3 * DAY, 0);
     world.add_token("early", "early", 90 * DAY);
-    let right_time = world.later(10);
+    let correct_time = world.later(10);
     world.tick(2 * DAY, 0);
     world.add_token("late", "late", 30 * DAY);
     world.tick(400 * DAY, 0);
-    world.set_back(right_time);
+    world.set_back(correct_time);
     world.now = world.later(30 * DAY);
     assert_eq!(["early", "late"].map(|secret| world.accepts_token(secret)), [true, false]);
 }
@@ -139,15 +139,15 @@ fn setting_back_in_two_steps_or_after_two_holds_keeps_expiries() {
         let mut world = shop();
         world.add_token("short", "short", 30 * DAY);
         world.add_token("long", "long", 80 * DAY);
-        let right_time = world.later(10);
+        let correct_time = world.later(10);
         world.tick(100 * DAY, 0);
         if is_in_two_steps {
-            world.set_back(right_time.plus(50 * DAY * SECOND));
+            world.set_back(correct_time.plus(50 * DAY * SECOND));
         } else {
             world.root([TimeChange::EndHold.into()]);
             world.tick(100 * DAY, 0);
         }
-        world.set_back(right_time);
+        world.set_back(correct_time);
         world.now = world.later(79 * DAY);
         assert_eq!(["short", "long"].map(|secret| world.accepts_token(secret)), [false, true]);
     }
@@ -156,12 +156,12 @@ fn setting_back_in_two_steps_or_after_two_holds_keeps_expiries() {
 #[test]
 fn short_jump_before_a_long_one_extends_no_credential() {
     let mut world = shop();
-    let right_time = world.now;
+    let correct_time = world.now;
     world.tick(20 * HOUR, 0);
     world.add_token("late", "late", HOUR);
     world.tick(100 * DAY, 0);
-    assert_eq!(world.state.revived_at(world.now, right_time).shortened_ns, 20 * HOUR * SECOND);
-    world.set_back(right_time);
+    assert_eq!(world.state.revived_at(world.now, correct_time).shortened_ns, 20 * HOUR * SECOND);
+    world.set_back(correct_time);
     assert!(world.accepts_token("late"));
     world.now = world.later(HOUR);
     assert!(!world.accepts_token("late"));
@@ -170,10 +170,10 @@ fn short_jump_before_a_long_one_extends_no_credential() {
 #[test]
 fn setting_back_a_short_jump_extends_no_credential() {
     let mut world = shop();
-    let right_time = world.now;
+    let correct_time = world.now;
     world.tick(20 * HOUR, 0);
     world.add_token("late", "late", HOUR);
-    world.set_back(right_time);
+    world.set_back(correct_time);
     assert!(world.accepts_token("late"));
     world.now = world.later(HOUR);
     assert!(!world.accepts_token("late"));
@@ -197,23 +197,23 @@ fn hold_keeps_expired_credentials_until_a_limit() {
 #[test]
 fn stamp_from_an_earlier_era_cannot_raise_the_time() {
     let mut world = shop();
-    let right_time = world.now;
+    let correct_time = world.now;
     world.tick(400 * DAY, 0);
-    let late = |action| at(world.now.nanos(), action);
-    let [write, grant] = [late(secret("new")), late(give("dev reader bank-*", world.later(HOUR)))];
-    world.set_back(right_time);
+    let stale_command = |action| at(world.now.nanos(), action);
+    let [write, grant] = [stale_command(secret("new")), stale_command(give("dev reader bank-*", world.later(HOUR)))];
+    world.set_back(correct_time);
     assert!(matches!(world.state.run(1_000, write), Outcome::Created(_)));
     assert!(matches!(world.state.run(1_001, grant), Outcome::Refused(_)));
-    assert_eq!(world.state.clock(), right_time);
+    assert_eq!(world.state.clock(), correct_time);
 }
 
 #[test]
 fn secret_removed_during_a_jump_is_purged_on_time() {
     let mut world = shop();
-    let right_time = world.now;
+    let correct_time = world.now;
     world.tick(400 * DAY, 0);
     world.root([Action::Secret(SecretAction::Remove(Class::Secret, id_of("shopping")))]);
-    world.set_back(right_time);
+    world.set_back(correct_time);
     (0..7).for_each(|_| world.tick(DAY, 0));
     assert_eq!(world.state.expired_secrets(world.now), [id_of("shopping")]);
 }

@@ -36,9 +36,9 @@ pub(super) fn with_deleted(names: &[&str]) -> World {
 fn undelete_purge_move_and_copy_check_every_right() {
     let mut world = with_deleted(&["shop-old", "bank-old"]);
     let extra = ["app developer own-*", "ci developer own-*", "ops developer own-*"];
-    let both = ["ops reader shop-*", "ops deployer shop-*"];
-    world.root(extra.into_iter().chain(both).map(|text| give(text, FOREVER)));
-    for (who, action, expected) in [
+    let ops_bindings = ["ops reader shop-*", "ops deployer shop-*"];
+    world.root(extra.into_iter().chain(ops_bindings).map(|text| give(text, FOREVER)));
+    for (session, action, expected) in [
         ("dev", trash(TrashStep::Undelete, &["shop-old"]), ""),
         ("ci", trash(TrashStep::Undelete, &["shop-old"]), "may not write secret/shop-old"),
         ("dev", trash(TrashStep::Undelete, &["shop-old", "bank-old"]), "not visible"),
@@ -58,9 +58,9 @@ fn undelete_purge_move_and_copy_check_every_right() {
         ("dev", rename("shop-db", "SHOP-key"), "already exists"),
         ("dev", rename("shop-db", "SHOP-db"), ""),
     ] {
-        let error = world.error_for(who, action.clone());
-        let fits = error.contains(expected) && error.is_empty() == expected.is_empty();
-        assert!(fits, "{who}: {action:?}: {error}");
+        let error = world.error_for(session, action.clone());
+        let is_match = error.contains(expected) && error.is_empty() == expected.is_empty();
+        assert!(is_match, "{session}: {action:?}: {error}");
     }
 }
 
@@ -73,7 +73,7 @@ fn old_name_gives_no_access_after_a_rename() {
     world.root([rename("shop-db", "bank-moved"), rename("shop-key", "shop-new")]);
     let service = world.state.services().get(web).unwrap();
     let grants = service.task_specs().flat_map(|spec| &spec.grants);
-    let grants: Vec<_> = grants.map(|one| (one.name.as_str(), one.target.as_str())).collect();
+    let grants: Vec<_> = grants.map(|grant| (grant.name.as_str(), grant.target.as_str())).collect();
     assert_eq!(grants, [("shop-new", "shop-key"), ("bank-moved", "shop-db")]);
     assert_eq!(service.spec_index, spec_index);
 
@@ -123,10 +123,10 @@ fn deleted_secret_expires_after_seven_days() {
 fn stale_purge_keeps_a_secret_that_was_removed_again() {
     let mut world = with_deleted(&["a"]);
     let ids = vec![id_of("a")];
-    let seen = world.state.index();
+    let seen_index = world.state.index();
     world.root([trash(TrashStep::Undelete, &["a"]), remove("a")]);
-    let late = SecretAction::Trash(TrashChange { ids, seen, step: TrashStep::MakeRoom(None) });
-    assert_eq!(world.apply(None, Action::Secret(late)), Err(Refusal::OutOfSequence));
+    let stale = SecretAction::Trash(TrashChange { ids, seen: seen_index, step: TrashStep::MakeRoom(None) });
+    assert_eq!(world.apply(None, Action::Secret(stale)), Err(Refusal::OutOfSequence));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn gains_include_group_members_and_longer_access() {
     world.root([give("bob reader from-*", world.later(60))]);
     let gains = world.state.policy().gains(&name("from-a"), &name("to-a"), world.now);
     let expected = [(Verb::Read, "bob"), (Verb::Use, "ann")];
-    let expected = expected.map(|(verb, who)| (vec![Verb::See, verb], vec![subject(who)]));
+    let expected = expected.map(|(verb, name)| (vec![Verb::See, verb], vec![subject(name)]));
     assert_eq!(Vec::from_iter(gains), expected);
 }
 
@@ -177,7 +177,7 @@ fn memory_pressure_skips_other_teams_in_same_mount() {
 #[test]
 fn longer_name_does_not_add_to_the_task_count() {
     let tasks = |name: &str| {
-        let grants = (0..100).map(|at| grant(id_of("a"), name, &at.to_string())).collect();
+        let grants = (0..100).map(|i| grant(id_of("a"), name, &i.to_string())).collect();
         shop().state.growth(&create(granting("web", grants))).tasks
     };
     assert_eq!(tasks("a"), tasks(&["a"; 500].join("/")));

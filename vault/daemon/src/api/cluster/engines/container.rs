@@ -83,8 +83,8 @@ fn mount(mount: &service::Mount) -> Mount {
         Mount { target: mount.target.clone(), readonly: mount.is_read_only, ..Mount::default() };
     match &mount.source {
         Source::Bind { path, propagation } => {
-            let known = PROPAGATIONS.iter().position(|known| known == propagation);
-            let propagation = known.and_then(|at| i32::try_from(at).ok());
+            let index = PROPAGATIONS.iter().position(|mode| mode == propagation);
+            let propagation = index.and_then(|index| i32::try_from(index).ok());
             message.source.clone_from(path);
             message.bind_options = propagation.map(|propagation| BindOptions { propagation });
         }
@@ -110,14 +110,14 @@ fn mount(mount: &service::Mount) -> Mount {
 
 /// Returns the task's resource limits and reservations.
 pub(super) fn resources(options: &ContainerOptions) -> ResourceRequirements {
-    let of = |nano_cpus, memory_bytes| {
+    let to_resources = |nano_cpus, memory_bytes| {
         let nano_cpus = number(nano_cpus);
         let memory_bytes = number(memory_bytes);
         Some(Resources { nano_cpus, memory_bytes })
     };
     ResourceRequirements {
-        limits: of(options.limits.nano_cpus, options.limits.memory_bytes),
-        reservations: of(options.reserved.nano_cpus, options.reserved.memory_bytes),
+        limits: to_resources(options.limits.nano_cpus, options.limits.memory_bytes),
+        reservations: to_resources(options.reserved.nano_cpus, options.reserved.memory_bytes),
     }
 }
 

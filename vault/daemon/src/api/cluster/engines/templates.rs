@@ -42,8 +42,8 @@ pub(in crate::api) async fn fill(
     for key in &templates {
         let references =
             if key.class.is_secret() { &mut container.secrets } else { &mut container.configs };
-        let is_it = |reference: &&mut ValueReference| reference.id == wire_id(*key);
-        references.iter_mut().filter(is_it).for_each(|reference| reference.id = own_id(*key, id));
+        let is_match = |reference: &&mut ValueReference| reference.id == wire_id(*key);
+        references.iter_mut().filter(is_match).for_each(|reference| reference.id = own_id(*key, id));
     }
     let originals: Vec<String> = texts(container).map(|(text, _)| text.clone()).collect();
     let is_variable: Vec<bool> = texts(container).map(|(_, is_variable)| is_variable).collect();
@@ -56,19 +56,19 @@ pub(in crate::api) async fn fill(
         recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
     let values = open(manager, task.files().filter(|_| needs_values))?;
     let task = task.clone();
-    let filled = recipient.fill(move |filler| {
+    let rendered = recipient.fill(move |renderer| {
         let texts = originals
             .iter()
             .zip(&is_variable)
-            .map(|(text, is_variable)| literal(filler, text, *is_variable));
+            .map(|(text, is_variable)| literal(renderer, text, *is_variable));
         Ok::<_, RenderError>((
             texts.collect::<Result<Vec<_>, _>>()?,
-            fill_values(filler, id, &task, &values)?,
+            fill_values(renderer, id, &task, &values)?,
         ))
     });
-    let (literals, filled) = filled.await.map_err(|error| chain(&error))?;
+    let (literals, rendered) = rendered.await.map_err(|error| chain(&error))?;
     texts(container).zip(literals).for_each(|((text, _), literal)| *text = literal);
-    Ok(filled)
+    Ok(rendered)
 }
 
 fn own_id(key: ValueKey, task: TaskId) -> String {
@@ -79,9 +79,9 @@ fn own_id(key: ValueKey, task: TaskId) -> String {
 fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bool)> {
     let mounts = container.mounts.iter_mut().flat_map(|mount| {
         let options = mount.volume_options.iter_mut().flat_map(|volume| {
-            let of_driver =
-                volume.driver_config.iter_mut().flat_map(|one| one.options.values_mut());
-            volume.labels.values_mut().chain(of_driver)
+            let driver_options =
+                volume.driver_config.iter_mut().flat_map(|driver| driver.options.values_mut());
+            volume.labels.values_mut().chain(driver_options)
         });
         [&mut mount.source, &mut mount.target].into_iter().chain(options)
     });
@@ -90,10 +90,10 @@ fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bo
 }
 
 /// Renders a string, and escapes anything in the result that would start a template action.
-fn literal(filler: &Renderer<'_>, text: &str, is_variable: bool) -> Result<String, RenderError> {
-    let name_end = text.find('=').filter(|_| is_variable).map_or(0, |at| at + 1);
+fn literal(renderer: &Renderer<'_>, text: &str, is_variable: bool) -> Result<String, RenderError> {
+    let name_end = text.find('=').filter(|_| is_variable).map_or(0, |index| index + 1);
     let (name, template) = text.split_at(name_end);
-    Ok(format!("{name}{}", filler.text(template)?.replace("{{", r#"{{"{{"}}"#)))
+    Ok(format!("{name}{}", renderer.text(template)?.replace("{{", r#"{{"{{"}}"#)))
 }
 
 fn recipient(manager: &Manager, id: TaskId, node: NodeId, task: &Assignment) -> Option<Recipient> {
@@ -123,21 +123,21 @@ fn open(
 }
 
 fn fill_values(
-    filler: &Renderer<'_>,
+    renderer: &Renderer<'_>,
     id: TaskId,
     task: &Assignment,
     values: &BTreeMap<ValueKey, Value>,
 ) -> Result<RenderedValues, RenderError> {
-    let grants = filler.spec().grants.iter().zip(&task.versions).enumerate();
-    let parts = grants.filter_map(|(position, (grant, version))| {
+    let grants = renderer.spec().grants.iter().zip(&task.versions).enumerate();
+    let granted_values = grants.filter_map(|(position, (grant, version))| {
         let key = grant.key((*version)?);
         let value = values.get(&key).filter(|_| grant.is_file())?;
         Some(GrantedValue { position, grant, version: key.version, value })
     });
-    let parts: Vec<_> = parts.collect();
+    let granted_values: Vec<_> = granted_values.collect();
     let templates = values.iter().filter(|(_, value)| value.is_template);
-    let fill = |(key, value): (&ValueKey, _)| {
-        Ok(((key.class, own_id(*key, id)), filler.value(key.class, value, &parts)?.value))
+    let render = |(key, value): (&ValueKey, _)| {
+        Ok(((key.class, own_id(*key, id)), renderer.value(key.class, value, &granted_values)?.value))
     };
-    templates.map(fill).collect()
+    templates.map(render).collect()
 }

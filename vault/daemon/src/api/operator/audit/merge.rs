@@ -46,7 +46,7 @@ pub(super) struct Source {
 impl Source {
     /// Creates a source that starts after record `after`, if given.
     pub(super) fn new(
-        holder: AuditNode,
+        node: AuditNode,
         log: &'static str,
         filter: v1::AuditFilter,
         after: Option<u64>,
@@ -54,7 +54,7 @@ impl Source {
         let next = after.map(|number| number.saturating_add(1));
         let buffer = VecDeque::new();
         Self {
-            holder,
+            holder: node,
             log,
             filter,
             next,
@@ -72,8 +72,8 @@ impl Source {
         Self { has_answered: true, ..self }
     }
 
-    pub(super) fn key(holder: &AuditNode, log: &str) -> String {
-        format!("{}/{log}", holder.name())
+    pub(super) fn key(node: &AuditNode, log: &str) -> String {
+        format!("{}/{log}", node.name())
     }
 
     /// Returns whether this is a log of rescued records that has been read to the end. Any records
@@ -96,7 +96,7 @@ impl Source {
             let log = self.log.to_owned();
             let filter = Some(self.filter.clone());
             let sync = !self.has_answered;
-            let asked = v1::AuditPageRequest {
+            let request = v1::AuditPageRequest {
                 node: String::new(),
                 log,
                 filter,
@@ -105,8 +105,8 @@ impl Source {
                 limit,
                 sync,
             };
-            let begun = Instant::now();
-            match nodes.page(&self.holder, asked).await {
+            let start = Instant::now();
+            match nodes.page(&self.holder, request).await {
                 Ok(page) => {
                     notices.extend(self.gap(&page).filter(|_| !backwards));
                     self.take(page, backwards);
@@ -116,7 +116,7 @@ impl Source {
                         format!("records from {} are missing: {reason}", self.holder.hostname);
                     notices.extend(self.retry_at.is_none().then_some(Answer::Missing(text)));
                     // Back off so that a hung node delays the others at most a quarter of the time.
-                    let pause = Duration::from_secs(1) + 3 * begun.elapsed();
+                    let pause = Duration::from_secs(1) + 3 * start.elapsed();
                     (self.retry_at, self.is_done) = (Some(Instant::now() + pause), true);
                 }
             }
@@ -157,9 +157,9 @@ impl Source {
         let from = self.next.filter(|from| (page.first..=page.last).contains(from));
         let is_stuck =
             from.is_some_and(|from| if backwards { page.next >= from } else { page.next <= from });
-        let is_over = if backwards { page.next < page.first.max(1) } else { page.next > end };
+        let is_exhausted = if backwards { page.next < page.first.max(1) } else { page.next > end };
         (self.next, self.is_done) =
-            (Some(page.next.min(end.saturating_add(1))), is_over || is_stuck);
+            (Some(page.next.min(end.saturating_add(1))), is_exhausted || is_stuck);
         (self.retry_at, self.has_answered) = (None, true);
         self.buffer = page.records.into_iter().filter(|record| record.number <= end).collect();
     }
@@ -170,7 +170,7 @@ impl Source {
 pub(super) fn is_repeat_count(log: &str, record: &v1::AuditRecord) -> bool {
     log == Log::Reads.name()
         && record.index == 0
-        && record.objects.iter().any(|one| one.version > 0)
+        && record.objects.iter().any(|object| object.version > 0)
 }
 
 /// All the sources of one query.
@@ -195,8 +195,8 @@ impl Merge {
 
     /// Returns the next record in this round.
     pub(super) async fn next(&mut self, nodes: &Nodes) -> Option<v1::AuditRecord> {
-        let place = self.peek(nodes).await?;
-        let source = self.sources.get_mut(place)?;
+        let index = self.peek(nodes).await?;
+        let source = self.sources.get_mut(index)?;
         let record = source.buffer.pop_front()?;
         let log = Log::parse_rescued(source.log).map_or(source.log, Log::name).to_owned();
         let source = source.holder.name().to_owned();
@@ -212,7 +212,7 @@ impl Merge {
     /// Moves back past the next record in order of time, and returns its time.
     pub(super) async fn step_back(&mut self, nodes: &Nodes) -> Option<i64> {
         loop {
-            let place = self.peek(nodes).await;
+            let index = self.peek(nodes).await;
             let count = self.sources.iter_mut().find_map(|source| {
                 source.buffer.pop_front_if(|record| is_repeat_count(source.log, record))
             });
@@ -220,7 +220,7 @@ impl Merge {
                 self.passed_counts.push(count.at);
                 continue;
             }
-            let next_at = place.and_then(|place| Some(self.sources.get(place)?.buffer.front()?.at));
+            let next_at = index.and_then(|index| Some(self.sources.get(index)?.buffer.front()?.at));
             if self.passed_counts.peek().copied() > next_at {
                 return self.passed_counts.pop();
             }
@@ -233,15 +233,15 @@ impl Merge {
         loop {
             self.fill(nodes).await;
             let heads = self.sources.iter().enumerate();
-            let heads = heads.filter_map(|(place, source)| Some((place, source.buffer.front()?)));
-            let order = |(_, record): &(usize, &v1::AuditRecord)| (record.at, record.index);
-            let (place, record) =
-                if self.is_backwards { heads.max_by_key(order) } else { heads.min_by_key(order) }?;
+            let heads = heads.filter_map(|(index, source)| Some((index, source.buffer.front()?)));
+            let sort_key = |(_, record): &(usize, &v1::AuditRecord)| (record.at, record.index);
+            let (index, record) =
+                if self.is_backwards { heads.max_by_key(sort_key) } else { heads.min_by_key(sort_key) }?;
             let is_seen = self.digest(record).is_some_and(|digest| self.seen.contains(&digest));
-            if !is_seen && !self.is_refusal_from_other_manager(place, record) {
-                return Some(place);
+            if !is_seen && !self.is_refusal_from_other_manager(index, record) {
+                return Some(index);
             }
-            self.sources.get_mut(place)?.buffer.pop_front();
+            self.sources.get_mut(index)?.buffer.pop_front();
         }
     }
 
@@ -254,32 +254,32 @@ impl Merge {
 
     /// Returns whether this is a copy of a rejected change that another manager handled. Managers
     /// aggregate rejections differently, so only the one that received the call reports them.
-    fn is_refusal_from_other_manager(&self, place: usize, record: &v1::AuditRecord) -> bool {
-        let is_taker = |source: &Source| {
+    fn is_refusal_from_other_manager(&self, index: usize, record: &v1::AuditRecord) -> bool {
+        let is_origin = |source: &Source| {
             source.log == Log::Calls.name()
                 && source.holder.name() == record.node
                 && source.retry_at.is_none()
         };
         record.index != 0
             && record.outcome != 0
-            && self.sources.get(place).is_some_and(|own| own.holder.name() != record.node)
-            && self.sources.iter().any(is_taker)
+            && self.sources.get(index).is_some_and(|source| source.holder.name() != record.node)
+            && self.sources.iter().any(is_origin)
     }
 
     async fn fill(&mut self, nodes: &Nodes) {
         let share = BUFFERED / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX);
         let limit = share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX);
         let backwards = self.is_backwards;
-        let mut filling = Vec::new();
+        let mut fills = Vec::new();
         for source in
             self.sources.iter_mut().filter(|source| source.buffer.is_empty() && !source.is_done)
         {
-            filling.push(source.fill(nodes, backwards, limit));
+            fills.push(source.fill(nodes, backwards, limit));
         }
-        for answer in join_all(filling).await.into_iter().flatten() {
+        for notice in join_all(fills).await.into_iter().flatten() {
             // An unreachable node produces the same notice for each of its logs.
-            if !self.notices.contains(&answer) {
-                self.notices.push(answer);
+            if !self.notices.contains(&notice) {
+                self.notices.push(notice);
             }
         }
     }
@@ -302,16 +302,16 @@ impl Merge {
     pub(super) fn begin_round(&mut self) {
         for source in &mut self.sources {
             (source.end, source.is_done) =
-                (None, source.retry_at.is_some_and(|at| at > Instant::now()));
+                (None, source.retry_at.is_some_and(|retry_at| retry_at > Instant::now()));
         }
     }
 
     /// Returns a cursor from which the query can be resumed.
     pub(super) fn cursor(&self) -> v1::AuditCursor {
-        let number = |source: &Source| {
+        let to_position = |source: &Source| {
             Some((Source::key(&source.holder, source.log), source.position()?.saturating_sub(1)))
         };
         let sources = self.sources.iter().filter(|source| !source.is_used_up());
-        v1::AuditCursor { numbers: sources.filter_map(number).collect() }
+        v1::AuditCursor { numbers: sources.filter_map(to_position).collect() }
     }
 }

@@ -37,34 +37,34 @@ fn may_see(rights: &Rights, object: &v1::AuditObject) -> bool {
 
 fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
     let id = ObjectId::parse(text).ok()?;
-    let (kind, name) = (state.secrets().get(id).map(|one| ("secret", one.name.to_string())))
-        .or_else(|| state.configs().get(id).map(|one| ("config", one.name.to_string())))
-        .or_else(|| state.services().get(id).map(|one| ("service", one.spec.name.to_string())))
-        .or_else(|| state.node(NodeId::from(id)).map(|one| ("node", one.hostname.clone())))?;
+    let (kind, name) = (state.secrets().get(id).map(|secret| ("secret", secret.name.to_string())))
+        .or_else(|| state.configs().get(id).map(|config| ("config", config.name.to_string())))
+        .or_else(|| state.services().get(id).map(|service| ("service", service.spec.name.to_string())))
+        .or_else(|| state.node(NodeId::from(id)).map(|node| ("node", node.hostname.clone())))?;
     Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })
 }
 
 impl Names {
     /// Returns all objects that have or had this name.
     pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
-        let mut found =
+        let mut objects =
             self.removals(nodes, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
         let state = nodes.state();
         let folded = Folded::of(name);
         let values = [state.secrets(), state.configs()]
             .into_iter()
             .filter_map(|table| Some(table.by_name(&folded)?.id));
-        let services = state.services().by_name(&folded).map(|one| one.id.object());
+        let services = state.services().by_name(&folded).map(|service| service.id.object());
         let hosts = state.nodes().filter(|node| node.hostname == name).map(|node| node.id.object());
-        found.extend(
+        objects.extend(
             values
                 .chain(services)
                 .chain(hosts)
                 .filter_map(|id| existing_object(&state, id.as_str())),
         );
         let rights = rights(nodes, &state);
-        found.retain(|object| may_see(&rights, object));
-        found
+        objects.retain(|object| may_see(&rights, object));
+        objects
     }
 
     /// Adds names to a record, and removes those that the reader may not see.
@@ -78,12 +78,12 @@ impl Names {
         let rights = rights(nodes, &state);
         for object in &mut objects {
             if object.name.is_empty() {
-                let known = match existing_object(&state, &object.id) {
-                    Some(known) => Some(known),
+                let resolved = match existing_object(&state, &object.id) {
+                    Some(existing) => Some(existing),
                     None => self.removed(nodes, &object.id).await,
                 };
                 (object.kind, object.name) =
-                    known.map(|one| (one.kind, one.name)).unwrap_or_default();
+                    resolved.map(|resolved| (resolved.kind, resolved.name)).unwrap_or_default();
             }
             if !may_see(&rights, object) {
                 (object.kind, object.name) = Default::default();
@@ -94,14 +94,14 @@ impl Names {
 
     async fn removed(&mut self, nodes: &Nodes, id: &str) -> Option<v1::AuditObject> {
         ObjectId::parse(id).ok()?;
-        if let Some(known) = self.removed.get(id) {
-            return known.clone();
+        if let Some(cached) = self.removed.get(id) {
+            return cached.clone();
         }
         if self.removed.len() >= CACHED_NAMES_MAX {
             self.removed.clear();
         }
-        let found = self.removals(nodes, id, 1).await.pop();
-        self.removed.entry(id.to_owned()).or_insert(found).clone()
+        let object = self.removals(nodes, id, 1).await.pop();
+        self.removed.entry(id.to_owned()).or_insert(object).clone()
     }
 
     /// Returns the most recently removed objects with this name or ID.
@@ -109,13 +109,13 @@ impl Names {
         &mut self,
         nodes: &Nodes,
         reference: &str,
-        most: usize,
+        max: usize,
     ) -> Vec<v1::AuditObject> {
         let filter =
             v1::AuditFilter { removed: reference.to_owned(), ..v1::AuditFilter::default() };
-        let mut found: Vec<v1::AuditObject> = Vec::new();
-        for holder in nodes.all().into_iter().filter(|holder| holder.is_manager) {
-            if found.len() >= most || self.silent.contains(&holder) {
+        let mut objects: Vec<v1::AuditObject> = Vec::new();
+        for node in nodes.all().into_iter().filter(|node| node.is_manager) {
+            if objects.len() >= max || self.silent.contains(&node) {
                 continue;
             }
             // Deletions of Consul's keys are recorded with the reads.
@@ -123,17 +123,17 @@ impl Names {
             let reads = Log::Reads;
             let logs = [changes.name(), changes.rescued_name(), reads.name(), reads.rescued_name()];
             let source =
-                |log| Source::new(holder.clone(), log, filter.clone(), None).without_sync();
+                |log| Source::new(node.clone(), log, filter.clone(), None).without_sync();
             let mut merge = Merge::backwards(logs.map(source).into());
-            while found.len() < most
+            while objects.len() < max
                 && let Some(record) = merge.next(nodes).await
             {
-                let is_meant = |one: &v1::AuditObject| one.id == reference || one.name == reference;
-                let new = record.objects.into_iter().find(is_meant);
-                found.extend(new.filter(|new| !found.contains(new)));
+                let is_match = |object: &v1::AuditObject| object.id == reference || object.name == reference;
+                let object = record.objects.into_iter().find(is_match);
+                objects.extend(object.filter(|object| !objects.contains(object)));
             }
-            self.silent.extend((!merge.notices.is_empty()).then_some(holder));
+            self.silent.extend((!merge.notices.is_empty()).then_some(node));
         }
-        found
+        objects
     }
 }

@@ -75,22 +75,22 @@ impl Nodes {
 
     /// Completes when this manager leaves its cluster or stops.
     pub(super) fn ended(&self) -> impl Future<Output = ()> + use<> {
-        let leads = self.manager().map(|manager| manager.consensus().leads());
+        let leadership = self.manager().map(|manager| manager.consensus().leads());
         async move {
-            let Some(mut leads) = leads else { return pending().await };
-            while leads.changed().await.is_ok() {}
+            let Some(mut leadership) = leadership else { return pending().await };
+            while leadership.changed().await.is_ok() {}
         }
     }
 
     /// Fetches one page. The error is a message for the user.
     pub(super) async fn page(
         &self,
-        holder: &AuditNode,
-        asked: v1::AuditPageRequest,
+        node: &AuditNode,
+        request: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, String> {
-        let is_of_opens = asked.log == OPENS;
-        let limit = usize::try_from(asked.limit).unwrap_or(0);
-        let page = timeout(PAGE_TIMEOUT, self.fetch(holder, asked)).await;
+        let is_opens_log = request.log == OPENS;
+        let limit = usize::try_from(request.limit).unwrap_or(0);
+        let page = timeout(PAGE_TIMEOUT, self.fetch(node, request)).await;
         let mut page = page
             .map_err(|_| "the request timed out".to_owned())?
             .map_err(|status| reason(&status))?;
@@ -98,7 +98,7 @@ impl Nodes {
             return Err(peers::line(&page.error));
         }
         page.records.truncate(limit);
-        if is_of_opens {
+        if is_opens_log {
             page.records = page.records.into_iter().map(as_open).collect();
         }
         Ok(page)
@@ -106,33 +106,33 @@ impl Nodes {
 
     async fn fetch(
         &self,
-        holder: &AuditNode,
-        asked: v1::AuditPageRequest,
+        node: &AuditNode,
+        request: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
-        let other = holder.id.zip(self.manager()).filter(|(id, manager)| *id != manager.node_id());
-        let Some((id, manager)) = other else {
+        let remote = node.id.zip(self.manager()).filter(|(id, manager)| *id != manager.node_id());
+        let Some((id, manager)) = remote else {
             return self
                 .files
-                .page(v1::AuditPageRequest { sync: false, ..asked }, self.is_root)
+                .page(v1::AuditPageRequest { sync: false, ..request }, self.is_root)
                 .await;
         };
-        let asked = v1::AuditPageRequest { node: id.to_string(), ..asked };
-        let standing = manager.consensus().raft_status();
-        if !holder.is_manager && standing.is_leader {
-            return self.relay.ask(id, asked).await;
+        let request = v1::AuditPageRequest { node: id.to_string(), ..request };
+        let raft_status = manager.consensus().raft_status();
+        if !node.is_manager && raft_status.is_leader {
+            return self.relay.ask(id, request).await;
         }
-        let through = if holder.is_manager {
-            standing
+        let target = if node.is_manager {
+            raft_status
                 .members
                 .iter()
                 .find(|member| member.node_id == id.as_str())
                 .ok_or("it is still joining")
         } else {
-            standing.leader_member().ok_or("there is no leader")
+            raft_status.leader_member().ok_or("there is no leader")
         };
-        let through = through.map_err(Status::failed_precondition)?;
-        let mut client = peers::for_audit(manager.dialer(), &through.node_id);
-        Ok(client.read_audit(asked).await?.into_inner())
+        let target = target.map_err(Status::failed_precondition)?;
+        let mut client = peers::for_audit(manager.dialer(), &target.node_id);
+        Ok(client.read_audit(request).await?.into_inner())
     }
 }
 

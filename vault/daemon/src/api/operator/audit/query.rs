@@ -46,8 +46,8 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) async fn parse(asked: v1::AuditQuery, nodes: Nodes) -> Result<Self, Status> {
-        let lists = [&asked.who, &asked.objects, &asked.calls, &asked.logs];
+    pub(super) async fn parse(request: v1::AuditQuery, nodes: Nodes) -> Result<Self, Status> {
+        let lists = [&request.who, &request.objects, &request.calls, &request.logs];
         let is_long = |list: &&Vec<String>| {
             list.len() > VALUES_MAX || list.iter().any(|text| text.len() > VALUE_BYTES_MAX)
         };
@@ -57,21 +57,21 @@ impl Query {
             );
             return Err(Status::invalid_argument(text));
         }
-        let is_backwards = asked.since.is_none() && asked.after.is_none();
-        let limit = match usize::try_from(asked.limit).unwrap_or(usize::MAX) {
+        let is_backwards = request.since.is_none() && request.after.is_none();
+        let limit = match usize::try_from(request.limit).unwrap_or(usize::MAX) {
             0 if is_backwards => PAGE_DEFAULT,
             0 => usize::MAX,
             limit => limit,
         };
-        let only = parse_node(&asked.node, &nodes)?;
-        let logs = parse_logs(&asked.logs)?;
+        let node = parse_node(&request.node, &nodes)?;
+        let logs = parse_logs(&request.logs)?;
         let mut names = Names::default();
-        let filter = parse_filter(&asked, &nodes, &mut names).await?;
+        let filter = parse_filter(&request, &nodes, &mut names).await?;
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
-            Self { nodes, names, merge, only, logs, filter, limit, follow: asked.follow };
+            Self { nodes, names, merge, only: node, logs, filter, limit, follow: request.follow };
         query.merge.notices = query.blind_spots().into_iter().map(Answer::Notice).collect();
-        let after = asked.after.unwrap_or_default().numbers.into_iter().collect();
+        let after = request.after.unwrap_or_default().numbers.into_iter().collect();
         query.find_sources(&after);
         query.add_rescued(&after);
         Ok(query)
@@ -98,20 +98,20 @@ impl Query {
 
     /// Adds sources for nodes that have joined, and drops those of nodes that have left.
     fn find_sources(&mut self, after: &BTreeMap<String, u64>) {
-        let mut known: BTreeMap<_, _> = self
+        let mut existing: BTreeMap<_, _> = self
             .merge
             .sources
             .drain(..)
-            .map(|one| (Source::key(&one.holder, one.log), one))
+            .map(|source| (Source::key(&source.holder, source.log), source))
             .collect();
-        for holder in self.only.clone().map_or_else(|| self.nodes.all(), |one| vec![one]) {
-            for log in self.logs.iter().filter(|log| holder.is_manager || **log == OPENS) {
-                let key = Source::key(&holder, log);
+        for node in self.only.clone().map_or_else(|| self.nodes.all(), |node| vec![node]) {
+            for log in self.logs.iter().filter(|log| node.is_manager || **log == OPENS) {
+                let key = Source::key(&node, log);
                 let filter = &self.filter;
                 let after = after.get(&key).copied();
-                let new = || Source::new(holder.clone(), log, filter.clone(), after);
-                let mut source = known.remove(&key).unwrap_or_else(new);
-                source.holder = holder.clone();
+                let new_source = || Source::new(node.clone(), log, filter.clone(), after);
+                let mut source = existing.remove(&key).unwrap_or_else(new_source);
+                source.holder = node.clone();
                 self.merge.sources.push(source);
             }
         }
@@ -120,24 +120,24 @@ impl Query {
     /// Adds a source for each log's rescued records. These sources are only read in the first
     /// round, and stay in the cursor until they have been read to the end.
     fn add_rescued(&mut self, after: &BTreeMap<String, u64>) {
-        let rescued = |source: &Source| {
+        let rescued_source = |source: &Source| {
             let log = Log::parse(source.log)?.rescued_name();
             let number = after.get(&Source::key(&source.holder, log)).copied();
             (after.is_empty() || number.is_some())
                 .then(|| Source::new(source.holder.clone(), log, self.filter.clone(), number))
         };
-        let sources: Vec<_> = self.merge.sources.iter().filter_map(rescued).collect();
+        let sources: Vec<_> = self.merge.sources.iter().filter_map(rescued_source).collect();
         self.merge.sources.extend(sources);
     }
 
     /// Streams the results until the reader disconnects. A slow reader does not delay the manager's
     /// shutdown.
     pub(super) async fn answer(mut self, reader: Sender) {
-        let ended = self.nodes.ended();
+        let stopped = self.nodes.ended();
         tokio::select! {
             _ = self.send_all(&reader) => return,
             () = reader.closed() => return,
-            () = ended => drop(self),
+            () = stopped => drop(self),
         }
         // The reader may be gone.
         reader
@@ -152,7 +152,7 @@ impl Query {
         let mut cursor = None;
         loop {
             let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
-            if next.as_ref().is_some_and(|one| one.at < tail_at && is_repeat_count(&one.log, one)) {
+            if next.as_ref().is_some_and(|record| record.at < tail_at && is_repeat_count(&record.log, record)) {
                 continue;
             }
             let is_round_over = next.is_none();
@@ -183,8 +183,8 @@ impl Query {
         let mut oldest = i64::MAX;
         let mut since = clock::now().nanos();
         for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
-            let Some(at) = self.merge.step_back(&self.nodes).await else { break };
-            (since, oldest) = (at.try_into().unwrap_or(0), oldest.min(at));
+            let Some(time) = self.merge.step_back(&self.nodes).await else { break };
+            (since, oldest) = (time.try_into().unwrap_or(0), oldest.min(time));
         }
         self.merge.peek(&self.nodes).await;
         self.merge.switch_to_forward(since);
@@ -204,23 +204,23 @@ impl Query {
     }
 
     /// Sends any pending notices, followed by the given item.
-    async fn send(&mut self, reader: &Sender, answer: Option<Answer>) -> Option<()> {
-        for answer in std::mem::take(&mut self.merge.notices).into_iter().chain(answer) {
-            reader.send(Ok(v1::AuditAnswer { answer: Some(answer) })).await.ok()?;
+    async fn send(&mut self, reader: &Sender, message: Option<Answer>) -> Option<()> {
+        for message in std::mem::take(&mut self.merge.notices).into_iter().chain(message) {
+            reader.send(Ok(v1::AuditAnswer { answer: Some(message) })).await.ok()?;
         }
         Some(())
     }
 }
 
 fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<AuditNode>, Status> {
-    let mut all = nodes.all();
+    let mut candidates = nodes.all();
     match text {
         "" => return Ok(None),
-        SELF => all.truncate(1),
-        _ => all.retain(|one| one.hostname == text || one.name().starts_with(text)),
+        SELF => candidates.truncate(1),
+        _ => candidates.retain(|node| node.hostname == text || node.name().starts_with(text)),
     }
-    match (all.pop(), all.len()) {
-        (Some(one), 0) => Ok(Some(one)),
+    match (candidates.pop(), candidates.len()) {
+        (Some(node), 0) => Ok(Some(node)),
         (Some(_), _) => Err(Status::invalid_argument(
             "several nodes match --node: use an ID from coffer node ls",
         )),
@@ -231,39 +231,39 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<AuditNode>, Status> {
 }
 
 /// Parses the names of the logs to read.
-fn parse_logs(asked: &[String]) -> Result<Vec<&'static str>, Status> {
-    let all = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
-    if asked.is_empty() || !asked.iter().all(|log| all.clone().any(|known| known == log)) {
+fn parse_logs(requested: &[String]) -> Result<Vec<&'static str>, Status> {
+    let known_logs = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
+    if requested.is_empty() || !requested.iter().all(|log| known_logs.clone().any(|name| name == log)) {
         return Err(Status::invalid_argument(
             "expected one or more of these logs: changes, reads, calls, opens",
         ));
     }
-    Ok(all.filter(|log| asked.iter().any(|one| one == log)).collect())
+    Ok(known_logs.filter(|log| requested.iter().any(|name| name == log)).collect())
 }
 
 async fn parse_filter(
-    asked: &v1::AuditQuery,
+    request: &v1::AuditQuery,
     nodes: &Nodes,
     names: &mut Names,
 ) -> Result<v1::AuditFilter, Status> {
-    let nanos = |at: i64| u64::try_from(at).unwrap_or(0);
+    let nanos = |time: i64| u64::try_from(time).unwrap_or(0);
     let mut filter = v1::AuditFilter {
-        since: asked.since.map_or(0, nanos),
-        until: asked.until.map(nanos),
-        who: asked.who.clone(),
-        refused: asked.refused,
+        since: request.since.map_or(0, nanos),
+        until: request.until.map(nanos),
+        who: request.who.clone(),
+        refused: request.refused,
         ..v1::AuditFilter::default()
     };
-    for call in &asked.calls {
+    for call in &request.calls {
         filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
     }
-    for who in asked.who.iter().filter(|_| asked.logs.iter().any(|log| log == OPENS)) {
-        let services = names.find(nodes, who).await.into_iter().filter(|one| one.kind == "service");
-        filter.who.extend(services.map(|one| one.id));
+    for subject in request.who.iter().filter(|_| request.logs.iter().any(|log| log == OPENS)) {
+        let services = names.find(nodes, subject).await.into_iter().filter(|service| service.kind == "service");
+        filter.who.extend(services.map(|service| service.id));
     }
-    for reference in &asked.objects {
+    for reference in &request.objects {
         let mut ids: Vec<String> =
-            names.find(nodes, reference).await.into_iter().map(|one| one.id).collect();
+            names.find(nodes, reference).await.into_iter().map(|object| object.id).collect();
         ids.extend(ObjectId::parse(reference).ok().map(|id| id.to_string()));
         if ids.is_empty() {
             let text = format!(
@@ -280,10 +280,10 @@ async fn parse_filter(
 /// Resolves a case-insensitive call filter: one call (`Secrets/Remove`), a service (`Secrets`) or a
 /// method (`Remove`).
 fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
-    let is_meant = |path: &str| {
+    let is_match = |path: &str| {
         let name = path.strip_prefix("/coffer.v1.").unwrap_or_default();
         !name.is_empty()
-            && name.split('/').chain([name, path]).any(|one| one.eq_ignore_ascii_case(text))
+            && name.split('/').chain([name, path]).any(|part| part.eq_ignore_ascii_case(text))
     };
     let numbers: Vec<u16> = match text {
         "certificate" => vec![0, Call::CertsSign.number(), Call::CertsRevoke.number()],
@@ -299,7 +299,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
         "audit" | "canary" => vec![0],
         _ => CALLS
             .iter()
-            .filter(|(_, _, path, _)| is_meant(path))
+            .filter(|(_, _, path, _)| is_match(path))
             .map(|(_, number, ..)| *number)
             .collect(),
     };

@@ -43,32 +43,32 @@ pub(super) async fn managers(
     timeout(MAJORITY_TIMEOUT, manager.consensus().read()).await.ok();
     let state = manager.consensus().view().state;
     let checkpoints = parse_checkpoints(manager, &state, lines)?;
-    let mut answer = v1::VerifyAuditResponse::default();
-    let mut asked = Vec::new();
+    let mut response = v1::VerifyAuditResponse::default();
+    let mut calls = Vec::new();
     for node in state.managers() {
-        asked.push(verify_one(manager, &state, node, &checkpoints));
+        calls.push(verify_one(manager, &state, node, &checkpoints));
     }
-    for one in join_all(asked).await {
-        answer.logs.extend(one.logs);
-        answer.problems.extend(one.problems);
+    for result in join_all(calls).await {
+        response.logs.extend(result.logs);
+        response.problems.extend(result.problems);
     }
-    for gone in checkpoints.iter().filter(|one| !state.managers().any(|node| node.id == one.node)) {
-        answer.problems.push(format!(
+    for orphan in checkpoints.iter().filter(|checkpoint| !state.managers().any(|node| node.id == checkpoint.node)) {
+        response.problems.push(format!(
             "node {} is no longer a manager: its checkpoints cannot be checked",
-            gone.node
+            orphan.node
         ));
     }
     for finding in state.cluster().iter().flat_map(|cluster| &cluster.audit.findings) {
-        let Finding { hostname, log, loss, at, .. } = finding;
+        let Finding { hostname, log, loss, at: found_at, .. } = finding;
         let text = format!("the audit log '{}' of {hostname} {loss}", log.name());
         let is_recent = finding.is_recent(manager.now().secs());
-        answer.problems.retain(|problem| !is_recent || *problem != text);
-        if is_recent { &mut answer.problems } else { &mut answer.past }
-            .push(format!("{text} (found {})", at.to_second()));
+        response.problems.retain(|problem| !is_recent || *problem != text);
+        if is_recent { &mut response.problems } else { &mut response.past }
+            .push(format!("{text} (found {})", found_at.to_second()));
     }
-    answer.problems.sort();
-    answer.problems.dedup();
-    Ok(answer)
+    response.problems.sort();
+    response.problems.dedup();
+    Ok(response)
 }
 
 fn parse_checkpoints(
@@ -100,48 +100,48 @@ async fn verify_one(
 ) -> v1::VerifyAuditResponse {
     // Clear `broken_at`, so that a break in the hash chain is reported every time, even if it is
     // already known.
-    let own = published(state, node.id).unwrap_or_default();
-    let first = |chain: Chain| if own.raft_id == 0 { u64::MAX } else { chain.first };
-    let mut known: Vec<ChainsAtTime> = vec![(
-        own.chains.map(|chain| Chain { broken_at: 0, first: first(chain), ..chain }),
-        own.at,
+    let heads = published(state, node.id).unwrap_or_default();
+    let first = |chain: Chain| if heads.raft_id == 0 { u64::MAX } else { chain.first };
+    let mut expected: Vec<ChainsAtTime> = vec![(
+        heads.chains.map(|chain| Chain { broken_at: 0, first: first(chain), ..chain }),
+        heads.at,
     )];
-    let signed = checkpoints.iter().filter(|one| one.node == node.id);
-    known.extend(signed.map(|one| {
-        (one.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() }), one.at)
+    let signed = checkpoints.iter().filter(|checkpoint| checkpoint.node == node.id);
+    expected.extend(signed.map(|checkpoint| {
+        (checkpoint.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() }), checkpoint.at)
     }));
     let numbers =
-        known.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
+        expected.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
     let name = &node.hostname;
-    let mut answer = v1::VerifyAuditResponse::default();
+    let mut response = v1::VerifyAuditResponse::default();
     let reports = match reports(manager, node, numbers).await {
         Ok(reports) => reports,
         Err(status) => {
-            let what =
+            let problem =
                 if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
-            answer.problems.push(format!("the audit log of {name} {what}: {}", reason(&status)));
-            return answer;
+            response.problems.push(format!("the audit log of {name} {problem}: {}", reason(&status)));
+            return response;
         }
     };
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
     let reports = reports.as_chunks::<3>().0;
     let now = manager.now();
     for log in Log::ALL {
-        let compared = known.iter().zip(reports);
-        let losses = compared.flat_map(|((chains, at), reports)| {
-            log.of(reports).losses(log, log.of(chains), *at, keep_secs, now)
+        let compared = expected.iter().zip(reports);
+        let losses = compared.flat_map(|((chains, time), reports)| {
+            log.of(reports).losses(log, log.of(chains), *time, keep_secs, now)
         });
         let problems: Vec<String> =
             losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
-        let is_found =
-            |one: &Finding| (one.node, one.log) == (node.id, log) && one.is_recent(now.secs());
+        let is_relevant =
+            |finding: &Finding| (finding.node, finding.log) == (node.id, log) && finding.is_recent(now.secs());
         let is_intact = problems.is_empty()
-            && !state.cluster().is_some_and(|cluster| cluster.audit.findings.iter().any(is_found));
+            && !state.cluster().is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
         let Chain { first, first_at, head, .. } =
-            reports.first().map(|three| log.of(three).chain).unwrap_or_default();
+            reports.first().map(|reports| log.of(reports).chain).unwrap_or_default();
         let hostname = name.clone();
         let log = log.name().to_owned();
-        answer.logs.push(v1::VerifiedLog {
+        response.logs.push(v1::VerifiedLog {
             hostname,
             log,
             first,
@@ -150,9 +150,9 @@ async fn verify_one(
             is_intact,
             node: node.id.to_string(),
         });
-        answer.problems.extend(problems);
+        response.problems.extend(problems);
     }
-    answer
+    response
 }
 
 async fn reports(
@@ -161,7 +161,7 @@ async fn reports(
     numbers: Vec<u64>,
 ) -> Result<Vec<Report>, Status> {
     let count = numbers.len();
-    let answer = if node.id == manager.node_id() {
+    let response = if node.id == manager.node_id() {
         check(Arc::clone(manager), numbers).await?
     } else {
         let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
@@ -170,9 +170,9 @@ async fn reports(
             .map_err(|_| timed_out())??
             .into_inner()
     };
-    let reports: Option<Vec<Report>> = answer.reports.iter().map(audit_report_from).collect();
+    let reports: Option<Vec<Report>> = response.reports.iter().map(audit_report_from).collect();
     reports
-        .filter(|all| all.len() == count)
+        .filter(|reports| reports.len() == count)
         .ok_or_else(|| Status::internal("its response is invalid"))
 }
 
@@ -182,11 +182,11 @@ fn timed_out() -> Status {
 
 pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::CheckpointResponse, Status> {
     let before = manager.read().await?.state;
-    let mut asked = Vec::new();
+    let mut calls = Vec::new();
     for node in before.managers() {
-        asked.push(publish(manager, node));
+        calls.push(publish(manager, node));
     }
-    let problems = join_all(asked).await.into_iter().flatten().collect();
+    let problems = join_all(calls).await.into_iter().flatten().collect();
     let key =
         Box::pin(manager.audit_key()).await.map_err(|error: AccessError| Status::from(error))?;
     let state = manager.read().await?.state;
@@ -196,13 +196,13 @@ pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::Checkpoint
 
 /// Asks a manager to publish its audit heads. Returns a description of the problem if that fails.
 async fn publish(manager: &Manager, node: &Node) -> Option<String> {
-    let failed = if node.id == manager.node_id() {
+    let error = if node.id == manager.node_id() {
         chain(&manager.publish_audit().await.err()?)
     } else {
         let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
-        let answer =
+        let response =
             timeout(PUBLISH_TIMEOUT, client.publish_audit(v1::PublishAuditRequest {})).await;
-        reason(&answer.unwrap_or_else(|_| Err(timed_out())).err()?)
+        reason(&response.unwrap_or_else(|_| Err(timed_out())).err()?)
     };
-    Some(format!("the checkpoint for {} is outdated or missing: {failed}", node.hostname))
+    Some(format!("the checkpoint for {} is outdated or missing: {error}", node.hostname))
 }

@@ -26,7 +26,7 @@ pub(super) fn page(
     if request.show.is_empty() {
         timeline.fold();
     }
-    let total = |view: &str| number(select(&timeline, view).map(|one| one.count).sum());
+    let total = |view: &str| number(select(&timeline, view).map(|entry| entry.count).sum());
     let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
     let mut rest = select(&timeline, &request.show).skip(offset);
     let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
@@ -41,10 +41,10 @@ pub(super) fn page(
 }
 
 fn select<'a>(timeline: &'a Timeline, view: &'a str) -> impl Iterator<Item = &'a TimelineEntry> {
-    timeline.entries.iter().filter(move |one| match view {
+    timeline.entries.iter().filter(move |entry| match view {
         "" => true,
-        ATTENTION => one.needs_attention,
-        kind => one.kind == kind,
+        ATTENTION => entry.needs_attention,
+        kind => entry.kind == kind,
     })
 }
 

@@ -35,22 +35,22 @@ const ENTRIES_MAX: usize = 6;
 type Sent = (v1::ClusterOverview, u64);
 
 pub(super) fn watch(reader: Reader) -> ResponseStream<v1::ClusterOverview> {
-    let first = (reader, None, IssuedCertificates::default());
-    Box::pin(stream::try_unfold(first, |(reader, sent, mut issued)| async move {
-        let (overview, index) = Box::pin(next(&reader, sent, &mut issued)).await?;
+    let initial = (reader, None, IssuedCertificates::default());
+    Box::pin(stream::try_unfold(initial, |(reader, previous, mut issued)| async move {
+        let (overview, index) = Box::pin(next(&reader, previous, &mut issued)).await?;
         Ok(Some((overview.clone(), (reader, Some((overview, index)), issued))))
     }))
 }
 
 async fn next(
     reader: &Reader,
-    sent: Option<Sent>,
+    previous: Option<Sent>,
     issued: &mut IssuedCertificates,
 ) -> Result<Sent, Status> {
     let manager = &*reader.manager;
     let start = Instant::now();
     let applied = || manager.consensus().view().applied_index();
-    while let Some((last, index)) = &sent {
+    while let Some((last, index)) = &previous {
         sleep(CHECK_INTERVAL).await;
         let silent =
             if last.status.is_some() { silent_managers(manager).await } else { Vec::new() };
@@ -100,7 +100,7 @@ async fn summarize(
         add_requests(&mut overview, &state, &rights, manager.now());
         overview.expiries = expiries(manager, &state, &rights);
         overview.expiries.extend_from_slice(issued.expiries(&state, &rights, manager.now()));
-        overview.expiries.sort_by_key(|one| one.at);
+        overview.expiries.sort_by_key(|expiry| expiry.at);
         overview.expiries.truncate(ENTRIES_MAX);
     }
     Ok(overview)
@@ -124,31 +124,31 @@ fn add_requests(
     now: Timestamp,
 ) {
     let visible = state.policy().requests_for(rights, None, now);
-    let mut open: Vec<_> = visible.filter(|one| one.decision.is_none()).collect();
-    open.sort_by_key(|one| one.until);
-    overview.request_count = count(open.len());
-    for request in open.iter().take(ENTRIES_MAX) {
+    let mut pending: Vec<_> = visible.filter(|request| request.decision.is_none()).collect();
+    pending.sort_by_key(|request| request.until);
+    overview.request_count = count(pending.len());
+    for request in pending.iter().take(ENTRIES_MAX) {
         let binding = binding_to(&request.wanted.binding(now));
         overview.requests.push(v1::Binding { until: nanos(request.until), ..binding });
     }
 }
 
 fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::UpcomingExpiry> {
-    let entry = |kind: Kind, name: &str, at, is_certificate| v1::UpcomingExpiry {
+    let entry = |kind: Kind, name: &str, expires_at, is_certificate| v1::UpcomingExpiry {
         kind: kind.to_string(),
         name: name.to_owned(),
-        at: nanos(at),
+        at: nanos(expires_at),
         is_certificate,
     };
     let now = manager.now();
     let secrets = state.next_expiries(rights, now, ENTRIES_MAX).into_iter();
-    let secrets = secrets.map(|one| entry(Kind::Secret, &one.name, one.expires_at, false));
+    let secrets = secrets.map(|secret| entry(Kind::Secret, &secret.name, secret.expires_at, false));
     let stored = manager.meters().stored_certificates.named(state);
-    let certificates = stored.iter().filter_map(|one| {
-        let (kind, name) = one.object.split_once(' ')?;
+    let certificates = stored.iter().filter_map(|certificate| {
+        let (kind, name) = certificate.object.split_once(' ')?;
         let kind = Kind::parse(kind).ok()?;
-        let at = from_secs(one.validity.not_after_secs);
-        (at > now && rights.may(Verb::See, kind, name)).then(|| entry(kind, name, at, true))
+        let expires_at = from_secs(certificate.validity.not_after_secs);
+        (expires_at > now && rights.may(Verb::See, kind, name)).then(|| entry(kind, name, expires_at, true))
     });
     secrets.chain(certificates).collect()
 }
@@ -164,13 +164,13 @@ impl IssuedCertificates {
         rights: &Rights,
         now: Timestamp,
     ) -> &[v1::UpcomingExpiry] {
-        self.0.take_if(|(at, _)| at.elapsed() >= CERTIFICATES_INTERVAL);
+        self.0.take_if(|(cached_at, _)| cached_at.elapsed() >= CERTIFICATES_INTERVAL);
         let (_, expiries) = self.0.get_or_insert_with(|| {
-            let all = Timeline::of(state, rights, &[], now.secs()).entries.into_iter();
-            let issued = all.filter(|one| one.kind == "issued").map(|one| v1::UpcomingExpiry {
+            let entries = Timeline::of(state, rights, &[], now.secs()).entries.into_iter();
+            let issued = entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
                 kind: Kind::Cert.to_string(),
-                name: one.name,
-                at: nanos(from_secs(one.validity.not_after_secs)),
+                name: entry.name,
+                at: nanos(from_secs(entry.validity.not_after_secs)),
                 is_certificate: true,
             });
             (Instant::now(), issued.take(ENTRIES_MAX).collect())

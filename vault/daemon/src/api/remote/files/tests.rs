@@ -9,10 +9,10 @@ use coffer_testkit::TestFolder;
 use super::*;
 
 /// Replaces a file by renaming a new one over it, as editors and scripts do.
-fn put(folder: &TestFolder, name: &str, text: &str) {
-    let draft = folder.path().join("draft");
-    fs::write(&draft, text).unwrap();
-    fs::rename(draft, folder.path().join(name)).unwrap();
+fn put(dir: &TestFolder, name: &str, text: &str) {
+    let temp_path = dir.path().join("draft");
+    fs::write(&temp_path, text).unwrap();
+    fs::rename(temp_path, dir.path().join(name)).unwrap();
 }
 
 fn key_pem(credentials: &Credentials) -> String {
@@ -27,56 +27,56 @@ fn key_of(credentials: &Credentials) -> coffer_pki::public::KeyDigest {
 
 #[test]
 fn ca_reloads_immediately_and_certificate_waits_for_key() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let now_secs = clock::now().secs();
     let old = coffer_testkit::credentials("old");
     let new = coffer_testkit::credentials("new");
-    let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
+    let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| dir.path().join(name));
     for (name, text) in [("ca", &old.roots), ("cert", &old.chain), ("key", &key_pem(&old))] {
-        put(&folder, name, text);
+        put(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
-    let (mut files, found) = Files::open(paths.clone(), now_secs).unwrap();
-    assert!(found.present.is_some() && found.trouble.is_none());
-    let mut look = || {
-        let found = files.reload_if_changed(now_secs).expect("a file has changed");
+    let (mut files, loaded) = Files::open(paths.clone(), now_secs).unwrap();
+    assert!(loaded.present.is_some() && loaded.trouble.is_none());
+    let mut reload = || {
+        let loaded = files.reload_if_changed(now_secs).expect("a file has changed");
         (
-            found.present.is_some(),
-            found.trouble.is_none(),
+            loaded.present.is_some(),
+            loaded.trouble.is_none(),
             ClientCertificate::read(&files.pair().cert[0]).unwrap().key,
         )
     };
     // A certificate without its key is not used, and does not lock clients out.
-    put(&folder, "cert", &new.chain);
-    assert_eq!(look(), (true, false, key_of(&old)));
-    put(&folder, "key", &key_pem(&new));
-    assert_eq!(look(), (true, true, key_of(&new)));
+    put(&dir, "cert", &new.chain);
+    assert_eq!(reload(), (true, false, key_of(&old)));
+    put(&dir, "key", &key_pem(&new));
+    assert_eq!(reload(), (true, true, key_of(&new)));
     // All clients are rejected while the CA is missing, and accepted again once it is back.
-    fs::remove_file(folder.path().join("ca")).unwrap();
-    assert_eq!(look(), (false, false, key_of(&new)));
-    put(&folder, "other-ca", &new.roots);
-    std::os::unix::fs::symlink("other-ca", folder.path().join("ca")).unwrap();
-    assert_eq!(look(), (true, true, key_of(&new)));
-    put(&folder, "other-ca", "-----BEGIN CERTIFICATE-----\nhalf of");
-    assert_eq!(look(), (false, false, key_of(&new)));
+    fs::remove_file(dir.path().join("ca")).unwrap();
+    assert_eq!(reload(), (false, false, key_of(&new)));
+    put(&dir, "other-ca", &new.roots);
+    std::os::unix::fs::symlink("other-ca", dir.path().join("ca")).unwrap();
+    assert_eq!(reload(), (true, true, key_of(&new)));
+    put(&dir, "other-ca", "-----BEGIN CERTIFICATE-----\nhalf of");
+    assert_eq!(reload(), (false, false, key_of(&new)));
     assert!(Files::open(paths, now_secs).is_err(), "an invalid CA is an error at startup");
 }
 
 #[test]
 fn expired_ca_rejects_all_clients() {
-    let folder = coffer_testkit::folder();
+    let dir = coffer_testkit::folder();
     let now_secs = clock::now().secs();
-    let own = coffer_testkit::credentials("own");
-    let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
-    for (name, text) in [("ca", &own.roots), ("cert", &own.chain), ("key", &key_pem(&own))] {
-        put(&folder, name, text);
+    let credentials = coffer_testkit::credentials("own");
+    let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| dir.path().join(name));
+    for (name, text) in [("ca", &credentials.roots), ("cert", &credentials.chain), ("key", &key_pem(&credentials))] {
+        put(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, _) = Files::open(paths.clone(), now_secs).unwrap();
     let expiry_secs = files.ca_end_secs;
-    assert!(files.reload_if_changed(expiry_secs).is_none_or(|found| found.present.is_some()));
+    assert!(files.reload_if_changed(expiry_secs).is_none_or(|loaded| loaded.present.is_some()));
     assert!(files.reload_if_changed(expiry_secs + 1).unwrap().present.is_none());
     // The daemon still starts, because its tasks do not need the CA.
-    let (_, found) = Files::open(paths, expiry_secs + 1).unwrap();
-    assert!(found.present.is_none());
+    let (_, loaded) = Files::open(paths, expiry_secs + 1).unwrap();
+    assert!(loaded.present.is_none());
 }

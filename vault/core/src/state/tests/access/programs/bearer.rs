@@ -32,20 +32,20 @@ fn secs_left(world: &World, name: &str) -> u64 {
 
 #[test]
 fn descendants_are_revoked_with_their_ancestor() {
-    for (parent, ending) in [
+    for (parent, actions) in [
         ("bob", vec![log_out("bob")]),
         ("job", vec![log_out("job")]),
         ("job", vec![unset(github(), true)]),
         ("t", vec![log_out("a")]),
         ("t", vec![change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("t"))))]),
-        ("t", [true, false].map(|is| change("ci", |ci| ci.is_suspended = Some(is))).into()),
+        ("t", [true, false].map(|is_suspended| change("ci", |ci| ci.is_suspended = Some(is_suspended))).into()),
     ] {
         let mut world = logged_in();
         world.root([child("a", parent, TERMS), child("b", "a", TERMS)]);
         assert_eq!(world.by("b", secret("a")), Ok(()));
-        world.root(ending.clone());
+        world.root(actions.clone());
         for action in [secret("b"), renew("b", 0), child("c", "b", TERMS)] {
-            assert!(world.by("b", action).is_err(), "{ending:?}");
+            assert!(world.by("b", action).is_err(), "{actions:?}");
         }
     }
 }
