@@ -197,7 +197,7 @@ impl Client {
         };
         match timeout(time_limit, waiting::response(Box::pin(call), Box::pin(warn))).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(translate(&self.host, &status)),
+            Ok(Err(status)) => Err(call_error_from_status(&self.host, &status)),
             Err(_) => Err(CallError::TimedOut { host: self.host.clone(), time_limit }),
         }
     }
@@ -229,7 +229,7 @@ impl Client {
             settings,
             ..v1::InitRequest::default()
         };
-        initialized(self.request(self.swarm().init(request)).await?, autolock)
+        validate_init(self.request(self.swarm().init(request)).await?, autolock)
     }
 
     pub(crate) async fn join_tokens(&self) -> Result<JoinTokensResponse, CallError> {
@@ -339,7 +339,7 @@ async fn open_channel(
     });
     // This hostname is never resolved; the connector supplies the stream.
     let endpoint = Endpoint::from_static("http://coffer.sock");
-    endpoint.connect_with_connector(connector).await.map_err(|error| broken(host, &error))
+    endpoint.connect_with_connector(connector).await.map_err(|error| transport_error(host, &error))
 }
 
 async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
@@ -393,9 +393,9 @@ fn unreachable_host(host: &Host, error: &io::Error) -> CallError {
 
 /// Converts a gRPC status to a `CallError`. A status with a `source()` is a transport error; any
 /// other status was sent by the daemon.
-fn translate(host: &Host, status: &Status) -> CallError {
+fn call_error_from_status(host: &Host, status: &Status) -> CallError {
     if status.source().is_some() {
-        return broken(host, status);
+        return transport_error(host, status);
     }
     // From a remote manager, `Unauthenticated` means that the session is no longer valid. On the
     // local socket it means that the unlock key was wrong, so it is reported like any other error.
@@ -418,7 +418,7 @@ fn translate(host: &Host, status: &Status) -> CallError {
 }
 
 /// Reports the root cause of a transport error, since the outer layers add no information.
-fn broken(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
+fn transport_error(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
@@ -448,7 +448,7 @@ fn swarm_settings(args: &ClusterSettingsArgs) -> v1::SwarmSettings {
 }
 
 /// Validates an `init` response, and extracts the unlock key if autolock was requested.
-fn initialized(
+fn validate_init(
     mut response: InitResponse,
     autolock: bool,
 ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
@@ -502,7 +502,11 @@ fn invalid_response(reason: impl Into<String>) -> CallError {
 }
 
 fn require(text: &str, description: &str) -> Result<(), CallError> {
-    if text.is_empty() { Err(invalid_response(format!("{description} is missing"))) } else { Ok(()) }
+    if text.is_empty() {
+        Err(invalid_response(format!("{description} is missing")))
+    } else {
+        Ok(())
+    }
 }
 
 fn non_empty(text: String, description: &str) -> Result<String, CallError> {

@@ -87,7 +87,9 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Stack(command) => Box::pin(stack::run(&host()?, command)).await,
         Command::Volume(command) => Box::pin(volume::run(&host()?, command)).await,
         Command::Run(args) => Box::pin(run::run(&host()?, *args)).await,
-        Command::Events(args) => out::while_read(Box::pin(events::watch(&host()?, &args))).await,
+        Command::Events(args) => {
+            out::until_stdout_closes(Box::pin(events::watch(&host()?, &args))).await
+        }
         Command::Audit(args) => Box::pin(audit::run(&host()?, *args)).await,
         // Key generation needs no running daemon, so it works in any context.
         Command::Backup(command @ BackupCommand::Keygen { .. }) => {
@@ -212,13 +214,16 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
             tasks::list(&host.reading(consistency), &list, TaskScope::Services(&references)).await
         }
         ServiceCommand::Inspect { pretty, format, read: consistency, references } => {
-            service::inspect(&host.reading(consistency), pretty, format.as_deref(), &references).await
+            service::inspect(&host.reading(consistency), pretty, format.as_deref(), &references)
+                .await
         }
         ServiceCommand::Rm { kill: false, references } => service::remove(host, &references).await,
         ServiceCommand::Rm { kill: true, references } => {
             service::remove_and_kill(host, &references).await
         }
         ServiceCommand::Kill { reference } => service::kill(host, &reference).await,
-        ServiceCommand::Logs(args) => out::while_read(Box::pin(logs::show(host, &args))).await,
+        ServiceCommand::Logs(args) => {
+            out::until_stdout_closes(Box::pin(logs::show(host, &args))).await
+        }
     }
 }

@@ -108,7 +108,8 @@ mod tests {
     #[test]
     fn completions_follow_clap_definition() {
         let root = crate::args::command();
-        let complete = |line: &str| next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let complete =
+            |line: &str| next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         for (line, kind) in [
             ("secret rm ", Kind::Secret),
             ("secret inspect --pretty a b", Kind::Secret),

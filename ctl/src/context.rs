@@ -90,7 +90,7 @@ impl ContextName {
     }
 
     fn file(&self, extension: &str) -> Result<PathBuf, ContextError> {
-        Ok(folder()?.join(format!("{}.{extension}", self.0)))
+        Ok(contexts_dir()?.join(format!("{}.{extension}", self.0)))
     }
 }
 
@@ -125,7 +125,7 @@ impl Context {
 
 /// Returns the sorted names of all contexts except `local`.
 pub(crate) fn names() -> Vec<ContextName> {
-    let entries = folder().ok().and_then(|dir| fs::read_dir(dir).ok());
+    let entries = contexts_dir().ok().and_then(|dir| fs::read_dir(dir).ok());
     let files = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
     let names =
         files.filter_map(|file| ContextName::parse(file.to_str()?.strip_suffix(".json")?).ok());
@@ -136,14 +136,14 @@ pub(crate) fn names() -> Vec<ContextName> {
 
 /// Returns the current context's name, or `local` if there is no readable configuration.
 pub(crate) fn current() -> String {
-    let text = folder().ok().and_then(|dir| fs::read_to_string(dir.join(CURRENT)).ok());
+    let text = contexts_dir().ok().and_then(|dir| fs::read_to_string(dir.join(CURRENT)).ok());
     let name = text.as_deref().map(str::trim).filter(|name| !name.is_empty());
     name.unwrap_or(LOCAL).to_owned()
 }
 
 /// Sets the current context. `None` selects `local`.
 pub(crate) fn set_current(name: Option<&ContextName>) -> Result<(), ContextError> {
-    write(&folder()?.join(CURRENT), &format!("{}\n", name.map_or(LOCAL, ContextName::as_str)))
+    write(&contexts_dir()?.join(CURRENT), &format!("{}\n", name.map_or(LOCAL, ContextName::as_str)))
 }
 
 /// Removes a context, even a damaged one. If it was current, switches to `local`.
@@ -159,19 +159,19 @@ pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
 
 /// Writes a configuration file atomically, so that concurrent commands never see a partial file.
 pub(crate) fn write(file: &Path, text: &str) -> Result<(), ContextError> {
-    let temp_file = create_folder()?.join(format!(".part-{}", std::process::id()));
+    let temp_file = create_contexts_dir()?.join(format!(".part-{}", std::process::id()));
     private_file::replace(&temp_file, text.as_bytes())?;
     Ok(fs::rename(temp_file, file).map_err(|error| WriteError::new(file, &error))?)
 }
 
 /// Creates the contexts directory.
-pub(crate) fn create_folder() -> Result<PathBuf, ContextError> {
-    let dir = folder()?;
-    private_file::create_folder(&dir)?;
+pub(crate) fn create_contexts_dir() -> Result<PathBuf, ContextError> {
+    let dir = contexts_dir()?;
+    private_file::create_dir(&dir)?;
     Ok(dir)
 }
 
-fn folder() -> Result<PathBuf, ContextError> {
+fn contexts_dir() -> Result<PathBuf, ContextError> {
     let base = env_dir("XDG_CONFIG_HOME").or_else(|| in_home(".config"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer/contexts"))
 }

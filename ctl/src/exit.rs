@@ -58,7 +58,7 @@ impl Failure {
         Self::new(format_args!("cannot start: {error}"))
     }
 
-    pub(crate) fn of_input(error: io::Error) -> Self {
+    pub(crate) fn from_stdin_error(error: io::Error) -> Self {
         Self::new(format_args!("cannot read standard input: {error}"))
     }
 }
@@ -133,7 +133,9 @@ fn usage_error(text: &str, usage: &str) -> String {
         .fold(text, |text, end| text.split_once(end).map_or(text, |(before, _)| before));
     let lines = message.lines().filter(|line| !line.starts_with("  tip: to pass '"));
     let message = lines.collect::<Vec<_>>().join("\n");
-    let message = NUMBERS.iter().fold(message, |message, (original, replacement)| message.replace(original, replacement));
+    let message = NUMBERS
+        .iter()
+        .fold(message, |message, (original, replacement)| message.replace(original, replacement));
     format!("{}\n\n{}\n\nFor more information, try '--help'.", message.trim_end(), usage.trim_end())
 }
 

@@ -13,31 +13,31 @@ use crate::plaintext::{Plaintext, ReadError};
 
 /// An error from reading a directory of values.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FolderError {
-    #[error("cannot read the directory {}: {reason}", .folder.display())]
-    Folder { folder: PathBuf, reason: String },
+pub(crate) enum DirError {
+    #[error("cannot read the directory {}: {reason}", .dir.display())]
+    Folder { dir: PathBuf, reason: String },
     #[error("{} contains no regular files", .0.display())]
     Empty(PathBuf),
     #[error("the name of {} is not valid UTF-8", .0.display())]
     Name(PathBuf),
     #[error(
         "{} has at least {count} files, but the limit per request is {BATCH_MAX}; nothing was created",
-        .folder.display()
+        .dir.display()
     )]
-    TooMany { folder: PathBuf, count: usize },
+    TooMany { dir: PathBuf, count: usize },
     #[error(
         "the files in {} total {bytes} bytes, but the limit per request is {REQUEST_BYTES_MAX} (4 MiB); nothing was created",
-        .folder.display()
+        .dir.display()
     )]
-    TooLarge { folder: PathBuf, bytes: u64 },
+    TooLarge { dir: PathBuf, bytes: u64 },
     #[error(transparent)]
     Read(#[from] ReadError),
 }
 
 /// Reads all values, sorted by name.
-pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>, FolderError> {
+pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>, DirError> {
     let files = regular_files(dir)?;
-    let too_large = |bytes| FolderError::TooLarge { folder: dir.to_owned(), bytes };
+    let too_large = |bytes| DirError::TooLarge { dir: dir.to_owned(), bytes };
     let limit = u64::try_from(REQUEST_BYTES_MAX).unwrap_or(u64::MAX);
     let reported_bytes = files.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
     if reported_bytes > limit {
@@ -58,11 +58,9 @@ pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>,
 }
 
 /// Returns the names and sizes of the regular files, sorted by name.
-fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, FolderError> {
-    let dir_error = |error: io::Error| FolderError::Folder {
-        folder: dir.to_owned(),
-        reason: os_error(&error),
-    };
+fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, DirError> {
+    let dir_error =
+        |error: io::Error| DirError::Folder { dir: dir.to_owned(), reason: os_error(&error) };
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).map_err(dir_error)? {
         let entry = entry.map_err(dir_error)?;
@@ -71,13 +69,13 @@ fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, FolderError> {
             continue;
         }
         let name = entry.file_name().into_string();
-        files.push((name.map_err(|_| FolderError::Name(entry.path()))?, metadata.len()));
+        files.push((name.map_err(|_| DirError::Name(entry.path()))?, metadata.len()));
         if files.len() > BATCH_MAX {
-            return Err(FolderError::TooMany { folder: dir.to_owned(), count: files.len() });
+            return Err(DirError::TooMany { dir: dir.to_owned(), count: files.len() });
         }
     }
     if files.is_empty() {
-        return Err(FolderError::Empty(dir.to_owned()));
+        return Err(DirError::Empty(dir.to_owned()));
     }
     files.sort();
     Ok(files)

@@ -77,12 +77,12 @@ pub(crate) const MODE_DEFAULT: u32 = 0o444;
 
 /// Parses a `--secret` value.
 pub(crate) fn parse(text: &str) -> Result<GrantRequest, GrantError> {
-    parse_of(Class::Secret, text)
+    parse_for_class(Class::Secret, text)
 }
 
 /// Parses a `--config` value, which has the same syntax as `--secret`.
 pub(crate) fn parse_config(text: &str) -> Result<GrantRequest, GrantError> {
-    parse_of(Class::Config, text)
+    parse_for_class(Class::Config, text)
 }
 
 /// Parses a volume's `--secret` value.
@@ -94,7 +94,7 @@ pub(crate) fn parse_for_volume(text: &str) -> Result<GrantRequest, GrantError> {
     }
 }
 
-fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
+fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
     let mut request = GrantRequest {
         source: String::new(),
         target: String::new(),

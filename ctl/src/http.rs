@@ -91,7 +91,7 @@ mod tests {
     assert_not_impl_any!(HttpResponse: Debug, Clone, PartialEq);
 
     /// Sends a request to a fake server that replies with `bytes`.
-    async fn answered(bytes: &str) -> Result<HttpResponse, HttpError> {
+    async fn send_to_fake_server(bytes: &str) -> Result<HttpResponse, HttpError> {
         let (client, mut server) = duplex(1 << 10);
         let request = Request::get("/x").header("Host", "h").body(String::new()).unwrap();
         let serve = async {
@@ -108,10 +108,10 @@ mod tests {
     #[tokio::test]
     async fn incomplete_response_is_an_error() {
         let chunked = "HTTP/1.1 404 Not Found\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
-        let response = answered(chunked).await.unwrap();
+        let response = send_to_fake_server(chunked).await.unwrap();
         assert_eq!((response.status.as_u16(), response.text()), (404, "abc"));
         for broken in ["", "SSH-2.0\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab"] {
-            let error = answered(broken).await.err();
+            let error = send_to_fake_server(broken).await.err();
             assert!(matches!(error, Some(HttpError::Broken(_))), "{broken}: {error:?}");
         }
     }

@@ -12,7 +12,7 @@ pub(crate) const CONFIG_BYTES_MAX: usize = 1_023_999;
 
 /// How much of an oversized value to read, as a multiple of its size limit. Swarm's client also
 /// reads twice the limit.
-pub(crate) const READ_LIMITS: usize = 2;
+pub(crate) const READ_LIMIT_FACTOR: usize = 2;
 
 /// The maximum request size, matching the daemon's limit and gRPC's default.
 pub(crate) const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -43,7 +43,7 @@ pub(crate) const VERIFY_DEADLINE: Duration = Duration::from_mins(10);
 pub(crate) const EVENTS_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum length of a reply to a confirmation prompt.
-pub(crate) const ANSWER_BYTES_MAX: u64 = 256;
+pub(crate) const CONFIRMATION_BYTES_MAX: u64 = 256;
 
 /// The delay between checks when the CLI polls for a change.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ pub(crate) const BACKUP_DEADLINE: Duration = Duration::from_hours(1);
 pub(crate) const BACKUP_KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// The backup chunk size, matching the daemon's.
-pub(crate) const BACKUP_PIECE_BYTES: usize = 256 * 1024;
+pub(crate) const BACKUP_CHUNK_BYTES: usize = 256 * 1024;
 
 /// How many bytes of a backup the daemon needs to read its header. This is enough for the recipient
 /// list and the first encrypted chunk.

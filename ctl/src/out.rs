@@ -44,17 +44,19 @@ pub(crate) fn progress(text: impl Display) -> io::Result<()> {
 /// Runs a read-only command until it finishes or the reader of standard output goes away. Without
 /// this, a command that follows an idle stream would not notice the closed pipe until its next
 /// write.
-pub(crate) async fn while_read<E>(command: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+pub(crate) async fn until_stdout_closes<E>(
+    command: impl Future<Output = Result<(), E>>,
+) -> Result<(), E> {
     tokio::select! {
         // Print the available output before checking for a closed pipe.
         biased;
         result = command => result,
-        () = abandoned() => Ok(()),
+        () = stdout_closed() => Ok(()),
     }
 }
 
 /// Completes when the reader of standard output closes it. Never completes for a file.
-async fn abandoned() {
+async fn stdout_closed() {
     let (sender, closed) = oneshot::channel();
     // Poll from a separate thread. The async runtime would need to make the pipe non-blocking,
     // which would affect other processes that share it.

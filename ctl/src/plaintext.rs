@@ -15,7 +15,7 @@ use coffer_core::secret::password;
 use zeroize::Zeroizing;
 
 use crate::human::os_error;
-use crate::limits::{ECHOED_BYTES_MAX, READ_LIMITS, value_bytes_max};
+use crate::limits::{ECHOED_BYTES_MAX, READ_LIMIT_FACTOR, value_bytes_max};
 use crate::prompt::{self, PromptError};
 use crate::random;
 
@@ -79,7 +79,7 @@ impl Plaintext {
         // Size the buffer from the file's reported size, which is usually right. The extra byte
         // lets the read detect the end of the file without growing the buffer.
         let size_hint = source.metadata().map_or(0, |metadata| metadata.len().saturating_add(1));
-        let bytes_max = READ_LIMITS * (value_bytes_max(class) + 1);
+        let bytes_max = READ_LIMIT_FACTOR * (value_bytes_max(class) + 1);
         match read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max) {
             Ok(bytes) => Self::sized(class, name, bytes),
             Err(error) => Err(ReadError::Read { file, reason: os_error(&error) }),
@@ -129,7 +129,7 @@ impl Plaintext {
     }
 
     /// Wraps a value taken from a larger document or the environment.
-    pub(crate) fn of_bytes(
+    pub(crate) fn from_bytes(
         class: Class,
         source: &str,
         bytes: Zeroizing<Vec<u8>>,

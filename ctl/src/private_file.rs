@@ -40,8 +40,9 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), WriteError> {
 }
 
 /// Creates a directory and its parents. If it already exists, restricts its permissions.
-pub(crate) fn create_folder(path: &Path) -> Result<(), WriteError> {
+pub(crate) fn create_dir(path: &Path) -> Result<(), WriteError> {
     let result = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    result.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
+    result
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
         .map_err(|error| WriteError::new(path, &error))
 }

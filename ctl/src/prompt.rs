@@ -119,7 +119,7 @@ fn read_line(mut keys: impl Read) -> Result<Zeroizing<Vec<u8>>, PromptError> {
             b'\r' | b'\n' | CTRL_D => return Ok(line),
             CTRL_C => return Err(PromptError::Interrupted),
             CTRL_U => line.zeroize(),
-            BACKSPACE | DELETE => erase_letter(&mut line),
+            BACKSPACE | DELETE => erase_char(&mut line),
             _ if line.len() == PROMPT_BYTES_MAX => return Err(PromptError::TooLong),
             byte => line.push(byte),
         }
@@ -127,7 +127,7 @@ fn read_line(mut keys: impl Read) -> Result<Zeroizing<Vec<u8>>, PromptError> {
 }
 
 /// Erases the last UTF-8 character, which may be several bytes.
-fn erase_letter(line: &mut Vec<u8>) {
+fn erase_char(line: &mut Vec<u8>) {
     let is_continuation = |byte: u8| byte & 0b1100_0000 == 0b1000_0000;
     while line.pop().is_some_and(is_continuation) {}
 }

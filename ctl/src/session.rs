@@ -65,7 +65,7 @@ impl Session {
 
     /// Loads a context's session. Returns `None` if the files are missing or damaged.
     pub(crate) fn load(name: &ContextName) -> Option<Self> {
-        let dir = folder(name).ok()?;
+        let dir = directory(name).ok()?;
         let read = |file| plaintext::read_file(&dir.join(file), SESSION_FILE_BYTES_MAX).ok();
         let key = KeyDocument::from_pem(str::from_utf8(&read(KEY)?).ok()?).ok()?;
         let certificate = pem_to_der(str::from_utf8(&read(CERTIFICATE)?).ok()?).ok()?.pop()?;
@@ -74,7 +74,7 @@ impl Session {
 
     /// Saves the session, replacing the previous one.
     pub(crate) fn store(&self, name: &ContextName, docker_ca: &str) -> Result<(), ContextError> {
-        let dir = create_folder(name)?;
+        let dir = create_dir(name)?;
         let certificate = coffer_pki::login::certificate_pem(&self.certificate);
         private_file::replace(&dir.join(CA), docker_ca.as_bytes())?;
         private_file::replace(&dir.join(CERTIFICATE), certificate.as_bytes())?;
@@ -84,26 +84,26 @@ impl Session {
 
 /// Returns the session directory. Prefers `XDG_RUNTIME_DIR`, which is in memory and is cleared when
 /// the user logs out of this machine.
-pub(crate) fn folder(name: &ContextName) -> Result<PathBuf, ContextError> {
+pub(crate) fn directory(name: &ContextName) -> Result<PathBuf, ContextError> {
     let base = context::env_dir("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer").join(name.as_str()))
 }
 
 /// Returns when the session was saved. The key is the last file written, and the first removed.
 pub(crate) fn stored_at(name: &ContextName) -> Option<SystemTime> {
-    fs::metadata(folder(name).ok()?.join(KEY)).ok()?.modified().ok()
+    fs::metadata(directory(name).ok()?.join(KEY)).ok()?.modified().ok()
 }
 
 /// Creates the session directory.
-pub(crate) fn create_folder(name: &ContextName) -> Result<PathBuf, ContextError> {
-    let dir = folder(name)?;
-    private_file::create_folder(&dir)?;
+pub(crate) fn create_dir(name: &ContextName) -> Result<PathBuf, ContextError> {
+    let dir = directory(name)?;
+    private_file::create_dir(&dir)?;
     Ok(dir)
 }
 
 /// Removes the session files, if they exist.
 pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
-    let dir = folder(name)?;
+    let dir = directory(name)?;
     for file in [KEY, CERTIFICATE, CA].map(|file| dir.join(file)) {
         match fs::remove_file(&file) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

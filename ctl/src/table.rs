@@ -94,7 +94,8 @@ fn shrink(rows: &[Vec<String>], width: usize) -> Option<Vec<usize>> {
     while total(&widths) > width {
         // Prefer to narrow a column whose header is wider than its cells. Wrapping the header adds
         // one line, but wrapping the cells can add one line per row.
-        let priority = |&column: &usize| (Some(&widths[column]) > body_widths.get(column), widths[column]);
+        let priority =
+            |&column: &usize| (Some(&widths[column]) > body_widths.get(column), widths[column]);
         let candidates = (0..widths.len()).filter(|&column| widths[column] > minimums[column]);
         let column = candidates.max_by_key(priority)?;
         widths[column] -= 1;

@@ -32,8 +32,8 @@ pub(crate) enum TemplateError {
         "template parsing error: '{{{{{0}}}}}' is not supported: use {{{{.Field}}}}, {{{{.Label \"key\"}}}}, {{{{index .Field \"key\"}}}}, {{{{json .}}}} and plain text"
     )]
     Unsupported(String),
-    #[error("template: there is no field {path}; try {known}")]
-    NoField { path: String, known: String },
+    #[error("template: there is no field {path}; try {available}")]
+    NoField { path: String, available: String },
     #[error("template: .Label only works in lists; use {{{{index .Spec.Labels \"key\"}}}}")]
     NoLabels,
 }
@@ -90,9 +90,8 @@ fn parse_path(text: &str) -> Option<Path> {
     if names.is_empty() {
         return Some(Path(Vec::new()));
     }
-    let is_name = |name: &str| {
-        !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_')
-    };
+    let is_name =
+        |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || c == '_');
     names.split('.').all(is_name).then(|| Path(names.split('.').map(str::to_owned).collect()))
 }
 
@@ -125,7 +124,7 @@ impl Path {
         self.0.iter().try_fold(fields, |value, name| {
             value.get(name).ok_or_else(|| TemplateError::NoField {
                 path: format!(".{}", self.0.join(".")),
-                known: known_fields(value),
+                available: known_fields(value),
             })
         })
     }

@@ -33,7 +33,8 @@ pub(crate) enum TlsError {
 /// Builds a connector that trusts the certificates in `ca`, or else `SSL_CERT_FILE` or the system
 /// bundle.
 pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
-    let explicit_path = ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
+    let explicit_path =
+        ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
     let system_bundle = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
     let path = explicit_path.or_else(system_bundle).ok_or(TlsError::NoSystemRoots)?;
     let file = path.display().to_string();

@@ -153,7 +153,11 @@ pub(crate) fn remount_and_clone(tree: &OwnedFd) -> io::Result<OwnedFd> {
         attach(tree, "/")?;
         rustix::process::fchdir(tree)?;
         let restrictions = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-        rustix::mount::mount_remount(".", MountFlags::BIND | MountFlags::RDONLY | restrictions, c"")?;
+        rustix::mount::mount_remount(
+            ".",
+            MountFlags::BIND | MountFlags::RDONLY | restrictions,
+            c"",
+        )?;
         clone_attached(tree)
     })
 }

@@ -28,7 +28,7 @@ impl SubtreeId {
     }
 
     /// Parses a directory name under the hidden root.
-    pub(crate) fn of_segment(segment: &[u8]) -> Option<Self> {
+    pub(crate) fn from_segment(segment: &[u8]) -> Option<Self> {
         let text = str::from_utf8(segment).ok().filter(|text| text.len() == 16)?;
         let id = Self(u64::from_str_radix(text, 16).ok()?);
         // Accept only the canonical form. Uppercase digits or a sign would create aliases.
@@ -146,10 +146,10 @@ mod tests {
     fn subtree_id_parses_only_in_canonical_form() {
         let id = SubtreeId::from_random([0xab, 1, 2, 3, 4, 5, 6, 0xcd]);
         let segment = id.segment();
-        assert_eq!(SubtreeId::of_segment(segment.as_bytes()), Some(id));
+        assert_eq!(SubtreeId::from_segment(segment.as_bytes()), Some(id));
         for alias in [segment.to_uppercase(), format!("0{segment}"), "+".repeat(16), String::new()]
         {
-            assert_eq!(SubtreeId::of_segment(alias.as_bytes()), None, "{alias:?}");
+            assert_eq!(SubtreeId::from_segment(alias.as_bytes()), None, "{alias:?}");
         }
     }
 }

@@ -90,11 +90,11 @@ impl PidNamespace {
     /// Opens the PID namespace of a process. The caller must ensure that the PID is not reused
     /// during the call, for example by not reaping the process.
     pub fn of(pid: u32) -> io::Result<Self> {
-        Self::of_file(fs::File::open(format!("/proc/{pid}/ns/pid"))?)
+        Self::from_file(fs::File::open(format!("/proc/{pid}/ns/pid"))?)
     }
 
     /// Wraps an open namespace descriptor.
-    pub fn of_file(file: fs::File) -> io::Result<Self> {
+    pub fn from_file(file: fs::File) -> io::Result<Self> {
         let identity = Identity::from(rustix::fs::fstat(&file)?);
         Ok(Self { identity, pin: Arc::new(file) })
     }

@@ -72,13 +72,13 @@ fn serve([root, namespace, socket]: [OwnedFd; 3]) {
         // dropped.
         let Some(name) = received.ok().and_then(|(_, length)| name.get(..length)) else { return };
         let clone = || entered.map_err(io::Error::from).and_then(|()| mount::subtree(&root, name));
-        if name.is_empty() || answer(&socket, clone()).is_err() {
+        if name.is_empty() || send_reply(&socket, clone()).is_err() {
             return;
         }
     }
 }
 
-fn answer(socket: &OwnedFd, tree: io::Result<OwnedFd>) -> Result<(), Errno> {
+fn send_reply(socket: &OwnedFd, tree: io::Result<OwnedFd>) -> Result<(), Errno> {
     let errno = tree.as_ref().err().map_or(0, |error| errno_of(error).raw_os_error()).to_ne_bytes();
     let files: Vec<_> = tree.iter().map(|tree| tree.as_fd()).collect();
     let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];

@@ -35,10 +35,10 @@ pub struct RamFiles {
 #[derive(Default)]
 struct Revisions {
     /// The current revision.
-    shown: u64,
+    current: u64,
     /// Earlier revisions and when each was replaced. They are kept because a process may have just
     /// followed the old symlink.
-    former: VecDeque<(u64, Instant)>,
+    replaced: VecDeque<(u64, Instant)>,
     /// The size of the largest revision so far.
     bytes_max: usize,
     /// The total size of the files that were still open when they were removed.
@@ -46,10 +46,10 @@ struct Revisions {
 }
 
 /// How long a replaced revision is kept, and the maximum number kept.
-const FORMER_RETENTION: Duration = Duration::from_secs(1);
-const FORMER_MAX: usize = 16;
+const REPLACED_RETENTION: Duration = Duration::from_secs(1);
+const REPLACED_MAX: usize = 16;
 /// The limit on the total size of replaced revisions. The most recent one is always kept.
-const FORMER_BYTES_MAX: usize = 4 << 20;
+const REPLACED_BYTES_MAX: usize = 4 << 20;
 
 impl RamFiles {
     /// Creates an in-memory file system that contains `files`.
@@ -68,10 +68,11 @@ impl RamFiles {
         let target = rustix::fs::readlinkat(&root, SET_DIRECTORY, Vec::new())?;
         let number = target.to_str().ok().and_then(|text| text.strip_prefix("..")?.parse().ok());
         let current: u64 = number.ok_or(io::ErrorKind::InvalidData)?;
-        let replaced = (current.saturating_sub(2 * u64::try_from(FORMER_MAX).unwrap_or(0))..current)
+        let replaced = (current.saturating_sub(2 * u64::try_from(REPLACED_MAX).unwrap_or(0))
+            ..current)
             .map(|number| (number, Instant::now()))
             .collect();
-        let revisions = Mutex::new(Revisions { shown: current, former: replaced, ..Revisions::default() });
+        let revisions = Mutex::new(Revisions { current, replaced, ..Revisions::default() });
         let resumed = Self { root, revisions };
         // Remove the temporary symlink and the unfinished revision. Ignore errors, because they
         // exist only if the previous process was interrupted.
@@ -93,7 +94,7 @@ impl RamFiles {
     /// Replaces all files atomically. Open descriptors keep their old contents.
     pub fn replace(&self, files: &[File]) -> io::Result<()> {
         let mut revisions = self.revisions.lock();
-        let next = revisions.shown + 1;
+        let next = revisions.current + 1;
         let written = self.write(next, files).and_then(|()| {
             rustix::fs::symlinkat(revision_directory(next), &self.root, NEXT_SET)?;
             Ok(rustix::fs::renameat(&self.root, NEXT_SET, &self.root, SET_DIRECTORY)?)
@@ -103,14 +104,17 @@ impl RamFiles {
             self.remove(next).ok();
             return Err(error);
         }
-        let previous = std::mem::replace(&mut revisions.shown, next);
-        revisions.former.push_back((previous, Instant::now()));
-        let is_expired = |(_, replaced_at): &(u64, Instant)| replaced_at.elapsed() > FORMER_RETENTION;
+        let previous = std::mem::replace(&mut revisions.current, next);
+        revisions.replaced.push_back((previous, Instant::now()));
+        let is_expired =
+            |(_, replaced_at): &(u64, Instant)| replaced_at.elapsed() > REPLACED_RETENTION;
         let bytes = files.iter().map(|file| in_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
-        let max_kept = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
-        while revisions.former.len() > max_kept || revisions.former.front().is_some_and(is_expired) {
-            let oldest = revisions.former.pop_front();
+        let max_kept = (REPLACED_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, REPLACED_MAX);
+        while revisions.replaced.len() > max_kept
+            || revisions.replaced.front().is_some_and(is_expired)
+        {
+            let oldest = revisions.replaced.pop_front();
             // Count the files that stay in memory because they are open. A revision that is already
             // missing counts as zero.
             revisions.pinned_bytes +=
@@ -122,7 +126,7 @@ impl RamFiles {
     /// Returns an upper bound on the memory used by revisions older than the previous one.
     pub fn old_bytes(&self) -> usize {
         let revisions = self.revisions.lock();
-        revisions.former.len().saturating_sub(1) * revisions.bytes_max + revisions.pinned_bytes
+        revisions.replaced.len().saturating_sub(1) * revisions.bytes_max + revisions.pinned_bytes
     }
 
     /// Returns whether there are no visible files.
@@ -134,8 +138,8 @@ impl RamFiles {
     /// Descriptors into revisions that were already removed are not affected.
     pub fn empty(&self) {
         let revisions = self.revisions.lock();
-        let replaced = revisions.former.iter().map(|(number, _)| *number);
-        for number in replaced.chain([revisions.shown]) {
+        let replaced = revisions.replaced.iter().map(|(number, _)| *number);
+        for number in replaced.chain([revisions.current]) {
             // Ignore errors, because the revision may already have been removed.
             self.truncate(number).ok();
         }
@@ -146,7 +150,8 @@ impl RamFiles {
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
         let directory = open_directory(self.root.as_fd(), &name)?;
         // Sorted, so that parents are created before their children.
-        let subdirs: BTreeSet<&str> = files.iter().flat_map(|file| file.name.directories()).collect();
+        let subdirs: BTreeSet<&str> =
+            files.iter().flat_map(|file| file.name.directories()).collect();
         for name in subdirs {
             rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
             rustix::fs::chmodat(&directory, name, DIRECTORY_MODE, AtFlags::empty())?;
@@ -350,13 +355,14 @@ mod tests {
         assert_eq!(target.to_str(), Ok("..2"));
         let resumed = RamFiles::resume(files.root.try_clone().unwrap()).unwrap();
         resumed.replace(&[]).unwrap();
-        assert_eq!(resumed.revisions.lock().shown, 3);
+        assert_eq!(resumed.revisions.lock().current, 3);
     }
 
     #[test]
     #[ignore = "needs root: run .ci/run"]
     fn pruned_files_count_as_used_memory_while_still_open() {
-        let content = coffer_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |buffer| buffer.fill(1));
+        let content =
+            coffer_memory::Guarded::filled(REPLACED_BYTES_MAX / 8, |buffer| buffer.fill(1));
         let content = std::sync::Arc::new(content.unwrap());
         let file = |number: u8| File {
             name: crate::FileName::parse(&number.to_string()).unwrap(),
@@ -372,7 +378,7 @@ mod tests {
         let files: Vec<_> = (0..8).map(file).collect();
         let ram_files = RamFiles::publish(&files).unwrap();
         (0..3).for_each(|_| ram_files.replace(&files).unwrap());
-        assert_eq!(ram_files.revisions.lock().former.len(), 1);
+        assert_eq!(ram_files.revisions.lock().replaced.len(), 1);
         assert_eq!(ram_files.old_bytes(), 0);
         let open =
             |name, flags| rustix::fs::openat(&ram_files.root, name, flags, Mode::empty()).unwrap();

@@ -65,7 +65,7 @@ pub(crate) struct Handshake {
     /// Whether the kernel supports invalidating all names at once.
     pub(crate) forgets_names: AtomicBool,
     /// The capability flags that the kernel offered.
-    pub(crate) offered: AtomicU64,
+    pub(crate) capabilities: AtomicU64,
 }
 
 pub(crate) struct Server {
@@ -77,7 +77,7 @@ pub(crate) struct Server {
     /// A snapshot of each open directory, so that listings are consistent. The directory's node ID
     /// is stored too, because a handle may have been issued by a previous server.
     listings: Mutex<BTreeMap<u64, (Ino, Arc<Listing>)>>,
-    handles_given: AtomicU64,
+    next_handle: AtomicU64,
 }
 
 impl Server {
@@ -92,11 +92,11 @@ impl Server {
         let first_handle = (u64::from(std::process::id()) << 32) | 1;
         let listings = Mutex::default();
         let next_handle = AtomicU64::new(first_handle);
-        Self { gate, handshake, watches, single_subtree, listings, handles_given: next_handle }
+        Self { gate, handshake, watches, single_subtree, listings, next_handle }
     }
 
     fn fresh_handle(&self) -> u64 {
-        self.handles_given.fetch_add(1, Ordering::Relaxed)
+        self.next_handle.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Translates the kernel's node ID to the ID that the tree uses. They differ only for the root
@@ -112,7 +112,8 @@ impl Server {
         let change_state = self.gate.watch(Caller::of(request), ino)?;
         Some(change_state.and_then(|change_state| {
             let handle = self.fresh_handle();
-            let is_registered = self.watches.open(handle, change_state.subtree, change_state.changes);
+            let is_registered =
+                self.watches.open(handle, change_state.subtree, change_state.changes);
             if is_registered { Ok(handle) } else { Err(FsError::TooManyOpen) }
         }))
     }
@@ -157,7 +158,7 @@ impl Server {
 
     /// Returns the snapshot taken when the directory was opened, or the current listing if a
     /// previous daemon opened it.
-    fn listed(&self, ino: Ino, handle: FileHandle) -> Result<Arc<Listing>, FsError> {
+    fn listing_for(&self, ino: Ino, handle: FileHandle) -> Result<Arc<Listing>, FsError> {
         let (current, _) = self.gate.tree().listing(ino)?;
         let listings = self.listings.lock();
         let snapshot = listings.get(&handle.0).filter(|(dir_ino, _)| *dir_ino == ino);
@@ -167,7 +168,7 @@ impl Server {
 
 impl Filesystem for Server {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        self.handshake.offered.store(config.capabilities().bits(), Ordering::Relaxed);
+        self.handshake.capabilities.store(config.capabilities().bits(), Ordering::Relaxed);
         // All of these flags are optional. Older kernels cannot disable opening by file handle, but
         // such an open is an ordinary request and still goes through the access check.
         let desired_flags = InitFlags::FUSE_NO_EXPORT_SUPPORT
@@ -288,7 +289,7 @@ impl Filesystem for Server {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let listing = match self.listed(self.node(ino), handle) {
+        let listing = match self.listing_for(self.node(ino), handle) {
             Ok(listing) => listing,
             Err(error) => return reply.error(errno(error)),
         };
@@ -298,7 +299,9 @@ impl Filesystem for Server {
             (INodeNo(entry.ino.0), kind, &*entry.name)
         });
         let skip_count = usize::try_from(offset).unwrap_or(usize::MAX);
-        for (next_offset, (ino, kind, name)) in (1..).zip(dots.into_iter().chain(files)).skip(skip_count) {
+        for (next_offset, (ino, kind, name)) in
+            (1..).zip(dots.into_iter().chain(files)).skip(skip_count)
+        {
             if reply.add(ino, next_offset, kind, name) {
                 break;
             }

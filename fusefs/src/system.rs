@@ -34,9 +34,9 @@ pub struct Options {
     /// The number of server threads, capped at 16.
     pub threads: NonZeroUsize,
     /// The observer that is notified of every open.
-    pub opens: Arc<dyn OpenObserver>,
+    pub observer: Arc<dyn OpenObserver>,
     /// The owner, if the superblock is dedicated to one task.
-    pub alone: Option<ExclusiveOwner>,
+    pub owner: Option<ExclusiveOwner>,
 }
 
 /// The owner of a superblock that has a single subtree. A process has access only if all of its
@@ -60,7 +60,7 @@ pub struct SavedFileSystem {
     /// The descriptor returned by [`FileSystem::namespace`].
     pub namespace: Option<OwnedFd>,
     /// The flags returned by [`FileSystem::offered`].
-    pub offered: u64,
+    pub capabilities: u64,
     /// The poll handles last passed to `OpenObserver::waiting`.
     pub waiters: Vec<u64>,
 }
@@ -72,7 +72,7 @@ pub struct PublishedSubtree {
     /// The current files.
     pub files: Vec<File>,
     /// The previous files, which stay readable through descriptors that are already open.
-    pub former: Option<Vec<File>>,
+    pub previous_files: Option<Vec<File>>,
     /// The namespace whose processes may open the files.
     pub namespace: PidNamespace,
 }
@@ -113,9 +113,9 @@ pub enum StopError {
 /// one is gone. Use [`FileSystem::stop`] to disconnect them.
 pub struct FileSystem {
     gate: Arc<Gate>,
-    pending: Arc<InvalidationQueue>,
+    invalidations: Arc<InvalidationQueue>,
     watches: Arc<Watches>,
-    alone: Option<SubtreeId>,
+    single_subtree: Option<SubtreeId>,
     kernel: Arc<KernelNotifier>,
     root: OwnedFd,
     /// The mount namespace that holds the root, and the thread that clones subtrees in it. A
@@ -123,7 +123,7 @@ pub struct FileSystem {
     shared: Option<(OwnedFd, Opener)>,
     abort_handle: Arc<io::Result<AbortHandle>>,
     session: BackgroundSession,
-    offered: u64,
+    capabilities: u64,
 }
 
 impl FileSystem {
@@ -131,12 +131,12 @@ impl FileSystem {
     pub fn start(options: Options) -> Result<Self, StartError> {
         let device = mount::open_device().map_err(StartError::Device)?;
         let device_copy = device.try_clone().map_err(StartError::Device)?;
-        let owner = options.alone.map(|ExclusiveOwner { uid, gid, .. }| (uid, gid));
+        let owner = options.owner.map(|ExclusiveOwner { uid, gid, .. }| (uid, gid));
         let context = mount::superblock(&device, owner).map_err(StartError::Mount)?;
         let parts = ServerParts::of(Tree::new(NodeIds::new(options.key)), &options);
         // `FUSE_INIT` is already queued on the device, so this does not block.
         let session = perform_handshake(parts.server(), device, options.threads)?;
-        if !can_resend(parts.handshake.offered.load(Ordering::Relaxed)) {
+        if !can_resend(parts.handshake.capabilities.load(Ordering::Relaxed)) {
             serve_on_clone(&session, &device_copy).map_err(StartError::Device)?;
         }
         let root = mount::detached(&context).map_err(StartError::Mount)?;
@@ -152,7 +152,7 @@ impl FileSystem {
         published: Vec<PublishedSubtree>,
     ) -> Result<Self, StartError> {
         let mut tree = Tree::new(NodeIds::new(options.key));
-        for PublishedSubtree { id, files, former: previous_files, namespace } in published {
+        for PublishedSubtree { id, files, previous_files, namespace } in published {
             if let Some(previous_files) = previous_files {
                 tree.publish(id, previous_files)?;
                 tree.hold_open(id);
@@ -168,9 +168,10 @@ impl FileSystem {
         let parts = ServerParts::of(tree, &options);
         // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
         // so perform it on a fake device.
-        let (fake_device, kernel) = mount::fake_device(saved.offered).map_err(StartError::Device)?;
+        let (fake_device, kernel) =
+            mount::fake_device(saved.capabilities).map_err(StartError::Device)?;
         let session = perform_handshake(parts.server(), fake_device, options.threads)?;
-        let switched = if can_resend(saved.offered) {
+        let switched = if can_resend(saved.capabilities) {
             // Switch to the real device and ask the kernel to resend pending requests. This must
             // happen before serving starts, or a request could be answered twice.
             replace_file(session.as_fd(), saved.device.as_fd())
@@ -193,7 +194,7 @@ impl FileSystem {
         root: OwnedFd,
         namespace: Option<OwnedFd>,
     ) -> Result<Self, StartError> {
-        let ServerParts { gate, pending: invalidations, handshake, watches, alone: single_subtree } = parts;
+        let ServerParts { gate, invalidations, handshake, watches, single_subtree } = parts;
         let kernel = Arc::new(
             KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
         );
@@ -203,18 +204,18 @@ impl FileSystem {
         start_notifier(Arc::clone(&kernel), Arc::clone(&invalidations), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
         let shared = single_subtree.is_none().then(|| share(&root, namespace)).transpose()?;
-        let capabilities = handshake.offered.load(Ordering::Relaxed);
+        let capabilities = handshake.capabilities.load(Ordering::Relaxed);
         Ok(Self {
             gate,
-            pending: invalidations,
+            invalidations,
             watches,
-            alone: single_subtree,
+            single_subtree,
             kernel,
             root,
             shared,
             abort_handle,
             session,
-            offered: capabilities,
+            capabilities,
         })
     }
 
@@ -239,11 +240,7 @@ impl FileSystem {
 
     /// Allows only the processes in `scope` to open the subtree's files. Until this is called, all
     /// opens are denied.
-    pub fn admit(
-        &self,
-        id: SubtreeId,
-        scope: impl Into<AccessScope>,
-    ) -> Result<(), NoSuchSubtree> {
+    pub fn admit(&self, id: SubtreeId, scope: impl Into<AccessScope>) -> Result<(), NoSuchSubtree> {
         self.gate.tree_mut().admit(id, scope)
     }
 
@@ -279,7 +276,7 @@ impl FileSystem {
     /// Returns whether the connection has been closed, either by [`FileSystem::stop`] or
     /// externally. No file can be read after that.
     pub fn is_closed(&self) -> bool {
-        self.pending.is_closed()
+        self.invalidations.is_closed()
     }
 
     /// Returns the connection's device. As long as some process keeps it open, readers block
@@ -302,12 +299,12 @@ impl FileSystem {
     /// Returns whether requests that are in flight when a server dies are resent to its successor.
     /// Otherwise they fail with `ECONNABORTED`.
     pub fn resends(&self) -> bool {
-        can_resend(self.offered)
+        can_resend(self.capabilities)
     }
 
     /// Returns the capability flags that the kernel offered, for [`SavedFileSystem`].
-    pub fn offered(&self) -> u64 {
-        self.offered
+    pub fn capabilities(&self) -> u64 {
+        self.capabilities
     }
 
     /// Returns the connection's abort file, for the process that keeps the device open. Writing a
@@ -336,7 +333,7 @@ impl FileSystem {
     /// Notifies the kernel of a change and wakes any pollers.
     fn notify_change(&self, change: &Change, subtree: Option<SubtreeId>) {
         self.kernel.notify_change(change);
-        if self.alone.is_some() {
+        if self.single_subtree.is_some() {
             self.kernel.forget_attributes(ROOT);
         }
         self.watches.waiters(subtree).into_iter().for_each(|waiter| self.kernel.wake(waiter));
@@ -346,28 +343,32 @@ impl FileSystem {
 /// The shared components of a server.
 struct ServerParts {
     gate: Arc<Gate>,
-    pending: Arc<InvalidationQueue>,
+    invalidations: Arc<InvalidationQueue>,
     handshake: Arc<Handshake>,
     watches: Arc<Watches>,
-    alone: Option<SubtreeId>,
+    single_subtree: Option<SubtreeId>,
 }
 
 impl ServerParts {
     fn of(tree: Tree, options: &Options) -> Self {
         let invalidations = Arc::<InvalidationQueue>::default();
         Self {
-            gate: Arc::new(Gate::new(tree, Arc::clone(&options.opens), Arc::clone(&invalidations))),
-            pending: invalidations,
+            gate: Arc::new(Gate::new(
+                tree,
+                Arc::clone(&options.observer),
+                Arc::clone(&invalidations),
+            )),
+            invalidations,
             handshake: Arc::default(),
             watches: Arc::default(),
-            alone: options.alone.map(|owner| owner.id),
+            single_subtree: options.owner.map(|owner| owner.id),
         }
     }
 
     fn server(&self) -> Server {
         let gate = Arc::clone(&self.gate);
         let handshake = Arc::clone(&self.handshake);
-        Server::new(gate, handshake, Arc::clone(&self.watches), self.alone)
+        Server::new(gate, handshake, Arc::clone(&self.watches), self.single_subtree)
     }
 }
 
@@ -448,7 +449,8 @@ mod tests {
     /// Returns the number of the system call that each thread of this process is in.
     fn calls() -> Vec<String> {
         let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
-        let calls = threads.filter_map(|thread| fs::read_to_string(thread.path().join("syscall")).ok());
+        let calls =
+            threads.filter_map(|thread| fs::read_to_string(thread.path().join("syscall")).ok());
         calls.filter_map(|call| Some(call.split(' ').next()?.trim().to_owned())).collect()
     }
 
@@ -463,7 +465,7 @@ mod tests {
     /// Kills this process while its server is handling the process's own request.
     fn hang() {
         let threads = NonZeroUsize::MIN;
-        let options = Options { key: [1; 16], threads, opens: Arc::new(AcceptAll), alone: None };
+        let options = Options { key: [1; 16], threads, observer: Arc::new(AcceptAll), owner: None };
         let file_system = FileSystem::start(options).unwrap();
         // Hold the lock so that the server blocks.
         let tree = file_system.gate.tree_mut();

@@ -148,7 +148,7 @@ pub(crate) struct LookupResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OpenTarget {
     pub(crate) subtree: SubtreeId,
-    pub(crate) admitted: Option<AccessScope>,
+    pub(crate) scope: Option<AccessScope>,
     pub(crate) name: FileName,
     pub(crate) object: String,
     pub(crate) version: u64,
@@ -169,7 +169,7 @@ pub(crate) struct Tree {
     /// The [`EVENTS`] node of each subtree.
     events: BTreeMap<Ino, SubtreeId>,
     leaves: BTreeMap<Ino, Leaf>,
-    former: SupersededAttributes,
+    superseded: SupersededAttributes,
 }
 
 /// The number of times that a subtree has changed.
@@ -192,7 +192,7 @@ impl SupersededAttributes {
         if self.attributes.insert(attributes.ino, (id, attributes)).is_none() {
             self.order.push_back(attributes.ino);
         }
-        if self.order.len() > FORMER_MAX
+        if self.order.len() > SUPERSEDED_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.attributes.remove(&oldest);
@@ -207,7 +207,7 @@ struct Subtree {
     set: Revision,
     /// The previous revision, kept for processes that are still in its directory.
     previous: Option<Revision>,
-    admitted: Option<AccessScope>,
+    scope: Option<AccessScope>,
     /// All leaves in the subtree, including those kept only for an open descriptor.
     leaves: BTreeSet<Ino>,
     /// The summary is cached until the next change, so that a task cannot slow other tasks down by
@@ -251,7 +251,7 @@ struct Leaf {
 /// The inputs that determine a leaf's node ID. Leaves with equal identities have equal contents.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct LeafIdentity {
-    place: LeafLocation,
+    location: LeafLocation,
     name: FileName,
     object: String,
     version: u64,
@@ -309,7 +309,7 @@ impl Tree {
             directories: BTreeMap::new(),
             events: BTreeMap::new(),
             leaves: BTreeMap::new(),
-            former: SupersededAttributes::default(),
+            superseded: SupersededAttributes::default(),
         }
     }
 
@@ -325,7 +325,7 @@ impl Tree {
 
     /// Looks up a subtree by its name under the hidden root. Only the daemon may see the result.
     pub(crate) fn subtree_named(&self, segment: &[u8]) -> Result<LookupResult, FsError> {
-        let id = SubtreeId::of_segment(segment).ok_or(FsError::NoEntry)?;
+        let id = SubtreeId::from_segment(segment).ok_or(FsError::NoEntry)?;
         let subtree = self.subtrees.get(&id).ok_or(FsError::NoEntry)?;
         Ok(LookupResult { attributes: self.attributes(subtree.top)?, cacheable: false })
     }
@@ -385,7 +385,10 @@ impl Tree {
         if let Some(directory) = self.directories.get(&ino) {
             let subdirectories = directory.listing.directories().count();
             let subdirectories = u32::try_from(subdirectories).unwrap_or(u32::MAX);
-            return Ok(Attributes { subdirectories, ..dir_attributes(directory.modified_ns, 0o555) });
+            return Ok(Attributes {
+                subdirectories,
+                ..dir_attributes(directory.modified_ns, 0o555)
+            });
         }
         if self.events.contains_key(&ino) {
             // As with files in `/proc`, the size is unknown until the file is read.
@@ -393,7 +396,7 @@ impl Tree {
         }
         match self.leaves.get(&ino) {
             Some(leaf) => leaf.attributes(ino).ok_or(FsError::Stale),
-            None => match self.former.attributes.get(&ino) {
+            None => match self.superseded.attributes.get(&ino) {
                 Some((id, attributes)) if self.has(*id) => Ok(*attributes),
                 Some(_) | None => Err(FsError::Stale),
             },
@@ -410,14 +413,14 @@ impl Tree {
             return Err(if self.is_file(ino) { FsError::NotADirectory } else { FsError::Stale });
         };
         let subtree = self.subtrees.get(&directory.subtree).ok_or(FsError::Stale)?;
-        Ok((Arc::clone(&directory.listing), subtree.admitted.clone()))
+        Ok((Arc::clone(&directory.listing), subtree.scope.clone()))
     }
 
     /// If `ino` is an `..events` node, returns its subtree's change count and access scope.
     pub(crate) fn change_count(&self, ino: Ino) -> Option<(ChangeCount, Option<AccessScope>)> {
         let id = *self.events.get(&ino)?;
         let subtree = self.subtrees.get(&id)?;
-        Some((ChangeCount { subtree: id, changes: subtree.changes }, subtree.admitted.clone()))
+        Some((ChangeCount { subtree: id, changes: subtree.changes }, subtree.scope.clone()))
     }
 
     /// Returns the name and version of each file in a subtree, one per line.
@@ -427,19 +430,21 @@ impl Tree {
 
     fn summary(&self, id: SubtreeId) -> Option<&Summary> {
         Some(self.subtrees.get(&id)?.summary.get_or_init(|| {
-            let files = self.shown(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
+            let files =
+                self.current_files(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
             let sorted: BTreeMap<_, _> = files.collect();
-            let to_line = |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
+            let to_line =
+                |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
             Summary {
                 files: u64::try_from(sorted.len()).unwrap_or(u64::MAX),
-                bytes: self.shown(id).map(Leaf::size).fold(0, u64::saturating_add),
+                bytes: self.current_files(id).map(Leaf::size).fold(0, u64::saturating_add),
                 versions: sorted.into_iter().map(to_line).collect::<String>().into(),
             }
         }))
     }
 
     /// Returns a subtree's current files.
-    fn shown(&self, id: SubtreeId) -> impl Iterator<Item = &Leaf> {
+    fn current_files(&self, id: SubtreeId) -> impl Iterator<Item = &Leaf> {
         self.files_below(self.top(id)).filter_map(|ino| self.leaves.get(&ino))
     }
 
@@ -448,7 +453,12 @@ impl Tree {
         let mut directories: Vec<Ino> = roots.into_iter().collect();
         let mut next = 0;
         while let Some(ino) = directories.get(next).copied() {
-            directories.extend(self.directories.get(&ino).iter().flat_map(|directory| directory.listing.directories()));
+            directories.extend(
+                self.directories
+                    .get(&ino)
+                    .iter()
+                    .flat_map(|directory| directory.listing.directories()),
+            );
             next += 1;
         }
         directories
@@ -457,7 +467,9 @@ impl Tree {
     /// Returns all files under the given directories, recursively.
     fn files_below(&self, roots: impl IntoIterator<Item = Ino>) -> impl Iterator<Item = Ino> {
         let directories = self.directories_below(roots).into_iter();
-        directories.filter_map(|ino| self.directories.get(&ino)).flat_map(|directory| directory.listing.files())
+        directories
+            .filter_map(|ino| self.directories.get(&ino))
+            .flat_map(|directory| directory.listing.files())
     }
 
     /// Returns the information needed to authorize an open. A superseded node is stale unless it is
@@ -467,7 +479,7 @@ impl Tree {
         let subtree = self.subtrees.get(&leaf.subtree).ok_or(FsError::Stale)?;
         Ok(OpenTarget {
             subtree: leaf.subtree,
-            admitted: subtree.admitted.clone(),
+            scope: subtree.scope.clone(),
             name: leaf.identity.name.clone(),
             object: leaf.identity.object.clone(),
             version: leaf.identity.version,
@@ -581,7 +593,7 @@ impl Tree {
 }
 
 /// The maximum number of superseded nodes whose attributes are kept.
-const FORMER_MAX: usize = 4096;
+const SUPERSEDED_MAX: usize = 4096;
 
 const ATTRIBUTE_ID: &[u8] = b"user.secret.id";
 const ATTRIBUTE_VERSION: &[u8] = b"user.secret.version";

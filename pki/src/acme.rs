@@ -53,8 +53,9 @@ fn as_bytes(value: &Value) -> Option<Vec<u8>> {
 }
 
 fn parse_object(description: &str, bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
-    json::object(bytes)
-        .ok_or_else(|| malformed(format!("{description} must be a JSON object without duplicate keys")))
+    json::object(bytes).ok_or_else(|| {
+        malformed(format!("{description} must be a JSON object without duplicate keys"))
+    })
 }
 
 fn malformed(detail: impl Into<String>) -> Problem {

@@ -72,7 +72,12 @@ impl AuthorityKey {
     }
 
     /// Returns whether `signature` is this key's valid signature of `message`.
-    pub(crate) fn signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn has_signed(
+        &self,
+        scheme: SignatureScheme,
+        message: &[u8],
+        signature: &[u8],
+    ) -> bool {
         let algorithm: &'static dyn VerificationAlgorithm = match (self, scheme) {
             (Self::P256(_), SignatureScheme::Ecdsa(Hash::Sha256)) => &ECDSA_P256_SHA256_ASN1,
             (Self::P256(_), SignatureScheme::Ecdsa(Hash::Sha384)) => &ECDSA_P256_SHA384_ASN1,

@@ -132,7 +132,7 @@ impl<'a> Certificate<'a> {
     /// Returns whether the key of `issuer` signed this certificate.
     pub(crate) fn is_signed_by(&self, issuer: &Self) -> bool {
         let signed = self.parsed.tbs_certificate.as_ref();
-        issuer.key.signed(self.scheme, signed, &self.parsed.signature_value.data)
+        issuer.key.has_signed(self.scheme, signed, &self.parsed.signature_value.data)
     }
 
     /// Checks that `now_secs` is within the validity period, inclusive at both ends.

@@ -74,7 +74,7 @@ pub struct ClientCertificate {
     /// certificate.
     pub has_purpose: bool,
     /// Whether this is a node certificate, from this or any other cluster.
-    pub is_of_node: bool,
+    pub is_node: bool,
 }
 
 impl ClientCertificate {
@@ -88,7 +88,7 @@ impl ClientCertificate {
             key: KeyDigest::from_bytes(key.as_ref().try_into().ok()?),
             not_after_secs: u64::try_from(not_after_secs).unwrap_or(0),
             has_purpose: parsed.extended_key_usage().ok()?.is_some(),
-            is_of_node: Claim::of(der).is_ok(),
+            is_node: Claim::of(der).is_ok(),
         })
     }
 }
@@ -179,8 +179,8 @@ mod tests {
         let usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         assert!(read(|params| params.extended_key_usages = usages).has_purpose);
         let without_usage = read(|_| {});
-        assert!(!without_usage.has_purpose && !without_usage.is_of_node);
+        assert!(!without_usage.has_purpose && !without_usage.is_node);
         let node = ClientCertificate::read(&Root::new().forge(|_| {})).unwrap();
-        assert!(node.has_purpose && node.is_of_node);
+        assert!(node.has_purpose && node.is_node);
     }
 }

@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
     use crate::pem::blocks;
-    use crate::tests::fixture::{DAY, NOW, ROOT_END, Root, new_key, only};
+    use crate::tests::fixture::{DAY, NOW, ROOT_END, Root, new_key, single_der};
 
     fn list(root: &Root, plan: &CrlPlan<'_>) -> Vec<u8> {
         let pem = issue_crl(plan, &root.pem, &root.key).unwrap();
@@ -126,12 +126,12 @@ mod tests {
             let next_update = i64::try_from(NOW + DAY + CRL_LIFETIME_SECS).unwrap();
             assert_eq!(crl.next_update().unwrap().timestamp(), next_update);
             assert_eq!(crl.crl_number().unwrap().to_string(), "300");
-            let root_der = only(&root.pem);
+            let root_der = single_der(&root.pem);
             let issuer = Certificate::read(&root_der).unwrap();
             assert_eq!(crl.issuer().as_raw(), issuer.parsed.subject().as_raw());
             let signed = crl.tbs_cert_list.as_ref();
             let scheme = crate::authority::SignatureScheme::of(&crl.signature_algorithm).unwrap();
-            assert!(issuer.key.signed(scheme, signed, &crl.signature_value.data));
+            assert!(issuer.key.has_signed(scheme, signed, &crl.signature_value.data));
         }
     }
 

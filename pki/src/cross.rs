@@ -51,8 +51,8 @@ pub enum CrossError {
 /// Signs one root with another root's key, and returns one PEM block. The result keeps the
 /// subject's name, key and key usages, and expires no later than either root.
 pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<String, CrossError> {
-    let subject_der = only(plan.subject_pem)?;
-    let issuer_der = only(plan.issuer_pem)?;
+    let subject_der = single_der(plan.subject_pem)?;
+    let issuer_der = single_der(plan.issuer_pem)?;
     let subject = Certificate::read_authority(&subject_der).map_err(CrossError::Root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(CrossError::Root)?;
     for root in [&subject, &issuer] {
@@ -84,7 +84,11 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     // names.
     let cross = Certificate::read_authority(certificate.der()).map_err(|_| CrossError::Name)?;
     let is_same_subject = cross.parsed.subject().as_raw() == subject.parsed.subject().as_raw();
-    if is_same_subject && cross.names_issuer(&issuer) { Ok(certificate.pem()) } else { Err(CrossError::Name) }
+    if is_same_subject && cross.names_issuer(&issuer) {
+        Ok(certificate.pem())
+    } else {
+        Err(CrossError::Name)
+    }
 }
 
 /// Returns parameters that reproduce a root certificate, or `None` if its name cannot be encoded.
@@ -107,7 +111,7 @@ pub(crate) fn params_like(root: &Certificate<'_>) -> Option<CertificateParams> {
     Some(params)
 }
 
-fn only(root_pem: &str) -> Result<Vec<u8>, CrossError> {
+fn single_der(root_pem: &str) -> Result<Vec<u8>, CrossError> {
     let mut roots = pem::pem_to_der(root_pem).map_err(CrossError::Pem)?;
     match (roots.pop(), roots.len()) {
         (Some(root), 0) => Ok(root),
@@ -134,17 +138,21 @@ mod tests {
         let now = NOW + 40 * DAY;
         for (subject, issuer) in [(&new, &old), (&old, &new)] {
             let cross_cert = cross(subject, issuer, now).unwrap();
-            let root = fixture::only(&subject.pem);
-            let cross_cert = fixture::only(&cross_cert);
-            let issuer_cert = fixture::only(&issuer.pem);
-            let [cross_cert, root, issuer_cert] =
-                [&cross_cert, &root, &issuer_cert].map(|der| Certificate::read_authority(der).unwrap());
+            let root = fixture::single_der(&subject.pem);
+            let cross_cert = fixture::single_der(&cross_cert);
+            let issuer_cert = fixture::single_der(&issuer.pem);
+            let [cross_cert, root, issuer_cert] = [&cross_cert, &root, &issuer_cert]
+                .map(|der| Certificate::read_authority(der).unwrap());
             assert_eq!(cross_cert.parsed.subject().as_raw(), root.parsed.subject().as_raw());
             assert_eq!(cross_cert.key, root.key);
             assert!(cross_cert.names_issuer(&issuer_cert) && cross_cert.is_signed_by(&issuer_cert));
-            assert_eq!((cross_cert.not_before_secs, cross_cert.not_after_secs), (now - HOUR, ROOT_END));
+            assert_eq!(
+                (cross_cert.not_before_secs, cross_cert.not_after_secs),
+                (now - HOUR, ROOT_END)
+            );
             assert_ne!(cross_cert.parsed.raw_serial(), root.parsed.raw_serial());
-            let limit = cross_cert.parsed.basic_constraints().unwrap().unwrap().value.path_len_constraint;
+            let limit =
+                cross_cert.parsed.basic_constraints().unwrap().unwrap().value.path_len_constraint;
             assert_eq!(limit, None, "several verifiers would reject a path length constraint");
         }
     }
@@ -154,8 +162,10 @@ mod tests {
         let old = Root::of(1, NOW);
         let new = Root::of(2, NOW + 30 * DAY);
         let now = NOW + 30 * DAY;
-        let error_for = |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
-        let mismatched = |pem_root: &Root, key_root: Root| Root { pem: pem_root.pem.clone(), key: key_root.key };
+        let error_for =
+            |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
+        let mismatched =
+            |pem_root: &Root, key_root: Root| Root { pem: pem_root.pem.clone(), key: key_root.key };
         assert_eq!(error_for(&new, &old, ROOT_END + 1), "root certificate expired 1 s ago");
         let too_early = error_for(&new, &old, now - HOUR - 1);
         assert_eq!(too_early, "root certificate is not valid for another 1 s");
@@ -163,8 +173,12 @@ mod tests {
         assert_eq!(wrong_key, "signing key does not match the issuing root certificate");
         assert_eq!(error_for(&old, &old, now), "both root certificates have the same key");
         let same_name = Root { pem: old.forged_twin(), key: fixture::new_key() };
-        assert_eq!(error_for(&same_name, &old, now), "both root certificates have the same subject");
-        let two_roots = Root { pem: [new.pem.as_str(), &old.pem].concat(), key: fixture::new_key() };
+        assert_eq!(
+            error_for(&same_name, &old, now),
+            "both root certificates have the same subject"
+        );
+        let two_roots =
+            Root { pem: [new.pem.as_str(), &old.pem].concat(), key: fixture::new_key() };
         assert_eq!(error_for(&two_roots, &old, now), "expected one root certificate, found 2");
     }
 }

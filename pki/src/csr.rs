@@ -91,7 +91,7 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
         return Err(CsrError::Malformed);
     }
     // Verifying the signature also rejects keys that are not on the curve.
-    let is_signed = AuthorityKey::from(key).signed(scheme, info.raw, &signature.data);
+    let is_signed = AuthorityKey::from(key).has_signed(scheme, info.raw, &signature.data);
     if is_signed { Ok(key) } else { Err(CsrError::Signature) }
 }
 

@@ -100,7 +100,7 @@ pub fn sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> String
 /// Builds a request for the CA to cross-sign another root. As in Swarm, it contains that root's CSR
 /// and a separate CA extension. Returns `None` if the protocol cannot express the subject.
 pub fn cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
-    let der = only(subject_pem).ok()?;
+    let der = single_der(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
     let mut subject = serde_json::Map::new();
     let mut names = serde_json::Map::new();
@@ -139,8 +139,8 @@ pub fn parse_cross_response(
 ) -> Result<String, CaResponseError> {
     let root_error = |error| CaResponseError::Certificate(IdentityError::Root(error));
     let cross_der = certificate_in(response)?;
-    let subject_der = only(subject_pem)?;
-    let issuer_der = only(issuer_pem)?;
+    let subject_der = single_der(subject_pem)?;
+    let issuer_der = single_der(issuer_pem)?;
     let cross = Certificate::read_authority(&cross_der).map_err(root_error)?;
     let subject = Certificate::read_authority(&subject_der).map_err(root_error)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(root_error)?;
@@ -160,7 +160,7 @@ pub fn parse_cross_response(
     Ok(pem::format(pem::CERTIFICATE, &cross_der))
 }
 
-fn only(pem: &str) -> Result<Vec<u8>, CaResponseError> {
+fn single_der(pem: &str) -> Result<Vec<u8>, CaResponseError> {
     let mut certificates = pem::pem_to_der(pem).map_err(CaResponseError::Pem)?;
     match (certificates.pop(), certificates.len()) {
         (Some(der), 0) => Ok(der),
@@ -213,7 +213,7 @@ fn certificate_in(response: &[u8]) -> Result<Vec<u8>, CaResponseError> {
         None => return Err(CaResponseError::Form),
     }
     let certificate = response.pointer("/result/certificate").and_then(Value::as_str);
-    only(certificate.ok_or(CaResponseError::Form)?)
+    single_der(certificate.ok_or(CaResponseError::Form)?)
 }
 
 /// Returns whether the certificate has all the names that peers use to reach the node. This needs a

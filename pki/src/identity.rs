@@ -105,7 +105,7 @@ impl Claim {
         if leaf.is_authority() != Some(false) {
             return Err(IdentityError::Authority);
         }
-        require_uses(leaf)?;
+        require_key_usages(leaf)?;
         require_names(leaf, cluster, node, role)?;
         Ok(Self {
             cluster: cluster.to_owned(),
@@ -154,8 +154,10 @@ pub fn verify_chain_denying(
     roots.retain(|root| !is_denied(root));
 
     // Ignore non-CA certificates, which cannot be intermediates.
-    let intermediates = intermediates.iter().filter_map(|der| Certificate::read_authority(der).ok());
-    let intermediates = intermediates.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
+    let intermediates =
+        intermediates.iter().filter_map(|der| Certificate::read_authority(der).ok());
+    let intermediates =
+        intermediates.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
     let intermediates: Vec<_> = intermediates.collect();
     anchor(&leaf, &intermediates.iter().collect::<Vec<_>>(), &roots, now_secs)?;
     leaf.check_validity(now_secs).map_err(|error| match error {
@@ -182,7 +184,8 @@ fn anchor(
     let Err(error) = direct else { return Ok(()) };
     let is_linked = intermediates.iter().enumerate().any(|(index, link)| {
         let is_issuer = certificate.names_issuer(link) && certificate.is_signed_by(link);
-        let remaining = intermediates.iter().enumerate().filter(|(other_index, _)| *other_index != index);
+        let remaining =
+            intermediates.iter().enumerate().filter(|(other_index, _)| *other_index != index);
         let remaining: Vec<_> = remaining.map(|(_, other)| *other).collect();
         is_issuer && anchor(link, &remaining, roots, now_secs).is_ok()
     });
@@ -223,7 +226,7 @@ fn subject<'a>(leaf: &'a Certificate<'_>) -> Option<[&'a str; 3]> {
 
 /// Requires the digital signature usage, which is all that TLS 1.3 needs, and both client and
 /// server authentication. Key encipherment is allowed because Swarm's certificates have it.
-fn require_uses(leaf: &Certificate<'_>) -> Result<(), IdentityError> {
+fn require_key_usages(leaf: &Certificate<'_>) -> Result<(), IdentityError> {
     let usage = leaf.parsed.key_usage().ok().flatten().ok_or(IdentityError::KeyUsage)?;
     let usage = usage.value;
     if !usage.digital_signature() || usage.key_cert_sign() || usage.crl_sign() {

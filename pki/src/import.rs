@@ -49,9 +49,9 @@ pub enum ImportError {
     )]
     NotCa,
     #[error(
-        "the desired CA certificate has a path length constraint of {most}: remove it so that roots can cross-sign each other"
+        "the desired CA certificate has a path length constraint of {path_length}: remove it so that roots can cross-sign each other"
     )]
-    PathLength { most: u32 },
+    PathLength { path_length: u32 },
     #[error(
         "the desired CA certificate cannot sign other certificates: add keyCertSign to its key usage"
     )]
@@ -112,13 +112,13 @@ pub fn import(
     request: &Import<'_>,
     random: &dyn SecureRandom,
 ) -> Result<Option<KeyDocument>, ImportError> {
-    let der = only(request.certificate_pem)?;
+    let der = single_der(request.certificate_pem)?;
     let (rest, parsed) = X509Certificate::from_der(&der).map_err(|_| ImportError::Malformed)?;
     if !rest.is_empty() {
         return Err(ImportError::Malformed);
     }
     require_form(&parsed)?;
-    require_uses(&parsed)?;
+    require_ca_extensions(&parsed)?;
     require_name(&parsed)?;
     let root = Certificate::read_authority(&der).map_err(ImportError::Certificate)?;
     if !root.names_issuer(&root) || !root.is_signed_by(&root) {
@@ -132,7 +132,7 @@ pub fn import(
     if left_secs < ROOT_LEFT_MIN_SECS {
         return Err(ImportError::TooSoon { left_secs });
     }
-    let current_der = only(request.current_pem)?;
+    let current_der = single_der(request.current_pem)?;
     let current = Certificate::read_authority(&current_der).map_err(ImportError::Certificate)?;
     if root.key == current.key {
         return Err(ImportError::SameKey);
@@ -156,7 +156,8 @@ fn validate_key(
         return Err(ImportError::KeyMismatch);
     }
     let trial_document = KeyDocument::generate(random).map_err(|_| ImportError::Key)?;
-    let trial_key = SigningKey::parse(trial_document.expose(), random).map_err(|_| ImportError::Key)?;
+    let trial_key =
+        SigningKey::parse(trial_document.expose(), random).map_err(|_| ImportError::Key)?;
     let plan = LeafPlan {
         cluster: "trial",
         node: "trial",
@@ -170,7 +171,7 @@ fn validate_key(
     Ok(document)
 }
 
-fn only(pem: &str) -> Result<Vec<u8>, ImportError> {
+fn single_der(pem: &str) -> Result<Vec<u8>, ImportError> {
     let mut certificates = pem::pem_to_der(pem).map_err(ImportError::Pem)?;
     let der = certificates.pop().filter(|_| certificates.is_empty()).ok_or(ImportError::Several)?;
     if der.len() > CERTIFICATE_BYTES_MAX {
@@ -208,7 +209,7 @@ fn require_form(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     Err(ImportError::KeyKind { found: description })
 }
 
-fn require_uses(root: &X509Certificate<'_>) -> Result<(), ImportError> {
+fn require_ca_extensions(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     let mut is_authority = false;
     let mut may_sign = false;
     for extension in root.extensions() {
@@ -216,7 +217,7 @@ fn require_uses(root: &X509Certificate<'_>) -> Result<(), ImportError> {
         if let ParsedExtension::BasicConstraints(constraints) = parsed {
             is_authority = constraints.ca;
             if let Some(path_length) = constraints.path_len_constraint {
-                return Err(ImportError::PathLength { most: path_length });
+                return Err(ImportError::PathLength { path_length });
             }
         } else if let ParsedExtension::KeyUsage(usage) = parsed {
             may_sign = usage.key_cert_sign();

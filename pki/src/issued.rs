@@ -68,7 +68,7 @@ impl CertificateSummary {
     /// text's digest.
     pub fn of(pem: &str) -> Self {
         let der = pem_to_der(pem).ok().and_then(|certificates| certificates.into_iter().next());
-        der.and_then(|der| Self::of_der(&der).ok()).unwrap_or_else(|| Self {
+        der.and_then(|der| Self::from_der(&der).ok()).unwrap_or_else(|| Self {
             subject: Subject::Unread,
             certificate: Digest::of(pem.as_bytes()),
             key: CHAIN_START,
@@ -78,7 +78,7 @@ impl CertificateSummary {
         })
     }
 
-    fn of_der(der: &[u8]) -> Result<Self, CertificateError> {
+    fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = Certificate::read_any(der)?;
         let subject = match Claim::of(der) {
             Ok(claim) => Subject::Node { id: claim.node, role: claim.role },
@@ -105,7 +105,7 @@ pub struct Record {
     pub number: u64,
     /// When the record was added, in seconds since the Unix epoch.
     pub at_secs: u64,
-    pub facts: CertificateSummary,
+    pub summary: CertificateSummary,
     /// The digest of all records up to and including this one.
     pub chain: Digest,
 }
@@ -124,7 +124,7 @@ pub enum ChainError {
 impl Record {
     /// Creates the record that follows the given sequence number and chain digest.
     pub fn after(number: u64, chain: Digest, at_secs: u64, summary: CertificateSummary) -> Self {
-        let unchained = Self { number: number.saturating_add(1), at_secs, facts: summary, chain };
+        let unchained = Self { number: number.saturating_add(1), at_secs, summary, chain };
         Self { chain: unchained.chained(chain), ..unchained }
     }
 
@@ -145,7 +145,7 @@ impl Record {
             not_before_secs,
             not_after_secs,
             serial,
-        } = &self.facts;
+        } = &self.summary;
         let (kind, id) = match subject {
             Subject::Unread => (0, ""),
             Subject::Authority => (1, ""),
@@ -206,7 +206,7 @@ impl Record {
             not_after_secs,
             serial,
         };
-        Some(Self { number, at_secs, facts: summary, chain })
+        Some(Self { number, at_secs, summary, chain })
     }
 }
 

@@ -96,7 +96,12 @@ impl<'a> Jwt<'a> {
         let parse_object = |part| json::object(&pem::decode_url(part)?);
         let parts = text.rsplit_once('.').and_then(|(signed, signature)| {
             let (header, claims) = signed.split_once('.')?;
-            Some((signed, parse_object(header)?, parse_object(claims)?, pem::decode_url(signature)?))
+            Some((
+                signed,
+                parse_object(header)?,
+                parse_object(claims)?,
+                pem::decode_url(signature)?,
+            ))
         });
         let (signed, header, claims, signature) = parts.ok_or(JwtError::Malformed)?;
         if header.contains_key("crit") || header.contains_key("zip") {
@@ -104,7 +109,8 @@ impl<'a> Jwt<'a> {
         }
         let algorithm = header.get("alg").and_then(Value::as_str).and_then(Algorithm::parse);
         let algorithm = algorithm.ok_or(JwtError::Algorithm)?;
-        let is_jwt = |value: &Value| value.as_str().is_some_and(|typ| typ.eq_ignore_ascii_case("JWT"));
+        let is_jwt =
+            |value: &Value| value.as_str().is_some_and(|typ| typ.eq_ignore_ascii_case("JWT"));
         if !header.get("typ").is_none_or(is_jwt) {
             return Err(JwtError::Type);
         }
@@ -205,7 +211,8 @@ impl<'a> Claims<'a> {
     }
 
     fn require_time(&self, now_secs: u64) -> Result<(), JwtError> {
-        let time = |name| self.0.get(name).map(|value| value.as_u64().ok_or(JwtError::Times)).transpose();
+        let time =
+            |name| self.0.get(name).map(|value| value.as_u64().ok_or(JwtError::Times)).transpose();
         let expires_at = time("exp")?.ok_or(JwtError::Times)?;
         let issued_at = time("iat")?;
         let not_before = time("nbf")?;
@@ -217,7 +224,9 @@ impl<'a> Claims<'a> {
         if early_secs > LEEWAY_SECS {
             return Err(JwtError::Early { secs: early_secs });
         }
-        if expires_at.saturating_sub(issued_at.or(not_before).unwrap_or(now_secs)) > LIFETIME_SECS_MAX {
+        if expires_at.saturating_sub(issued_at.or(not_before).unwrap_or(now_secs))
+            > LIFETIME_SECS_MAX
+        {
             return Err(JwtError::Lifetime);
         }
         Ok(())
@@ -241,7 +250,11 @@ pub fn discovery_url(issuer: &str) -> String {
 
 /// Extracts a URL from a discovery document, after checking that the document names the configured
 /// issuer.
-pub fn discovered(document: &[u8], issuer: &str, field: &str) -> Result<String, DiscoveryError> {
+pub fn discovered_url(
+    document: &[u8],
+    issuer: &str,
+    field: &str,
+) -> Result<String, DiscoveryError> {
     let document = json::object(document).ok_or(DiscoveryError::Malformed)?;
     let text = |name| document.get(name).and_then(Value::as_str).ok_or(DiscoveryError::Malformed);
     match text("issuer")? {

@@ -42,8 +42,8 @@ pub struct LeafPlan<'a> {
 pub enum LeafError {
     #[error("cluster and node IDs must be 1 to 63 lowercase letters and digits")]
     Id,
-    #[error("certificate lifetime is {asked_secs} s; the minimum is {LIFETIME_MIN_SECS} s")]
-    LifetimeTooShort { asked_secs: u64 },
+    #[error("certificate lifetime is {requested_secs} s; the minimum is {LIFETIME_MIN_SECS} s")]
+    LifetimeTooShort { requested_secs: u64 },
     #[error("root certificate is not valid PEM")]
     RootPem(#[source] PemError),
     #[error("expected one root certificate, found {count}")]
@@ -75,7 +75,7 @@ pub fn issue_leaf(
         return Err(LeafError::Id);
     }
     if plan.lifetime_secs < LIFETIME_MIN_SECS {
-        return Err(LeafError::LifetimeTooShort { asked_secs: plan.lifetime_secs });
+        return Err(LeafError::LifetimeTooShort { requested_secs: plan.lifetime_secs });
     }
     let root_der = only_root(root_pem)?;
     let root = Certificate::read_authority(&root_der).map_err(LeafError::Root)?;

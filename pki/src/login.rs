@@ -205,7 +205,9 @@ mod tests {
         let text = line(Some(TokenSecret::new([3; 16]))).to_text().to_string();
         let trailing_slash = format!("{text}/");
         let bad_host = text.replace("[::1]", "a;b");
-        for malformed in [text.strip_suffix('3').unwrap(), &trailing_slash, &bad_host, "coffer://a:1", ""] {
+        for malformed in
+            [text.strip_suffix('3').unwrap(), &trailing_slash, &bad_host, "coffer://a:1", ""]
+        {
             assert!(LoginLine::parse(malformed).is_err(), "{malformed}");
         }
     }

@@ -90,7 +90,8 @@ mod tests {
         let random = SystemRandom::new();
         let documents: Vec<_> =
             (0..length).map(|_| KeyDocument::generate(&random).unwrap()).collect();
-        let keys = documents.iter().map(|document| SigningKey::parse(document.expose(), &random).unwrap());
+        let keys =
+            documents.iter().map(|document| SigningKey::parse(document.expose(), &random).unwrap());
         let keys: Vec<_> = keys.collect();
         let digests: Vec<_> = keys.iter().map(|key| key.public_key().digest()).collect();
         let pairs = keys.iter().zip(digests.iter().skip(1));
@@ -111,7 +112,11 @@ mod tests {
             (unrelated_keys[0], keys[3], false),
             (keys[0], unrelated_keys[1], false),
         ] {
-            assert_eq!(follow(&[trusted], &rollovers, NODE, presented), expected, "{trusted:?} {presented:?}");
+            assert_eq!(
+                follow(&[trusted], &rollovers, NODE, presented),
+                expected,
+                "{trusted:?} {presented:?}"
+            );
         }
         let mixed = [rollovers.clone(), unrelated_chain].concat();
         assert!(

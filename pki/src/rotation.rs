@@ -81,7 +81,7 @@ pub struct NodeProgress {
     /// The root that issued the node's certificate.
     pub issuer: Generation,
     /// When the node was asked to renew.
-    pub asked_secs: Option<u64>,
+    pub requested_secs: Option<u64>,
     /// The highest acknowledgment received from the node. Keeping only the highest makes late and
     /// duplicate ones harmless.
     pub ack: Option<Ack>,
@@ -93,7 +93,7 @@ pub struct Options {
     /// How long a node may be unreachable before the rotation stops waiting for it.
     pub grace_secs: u64,
     /// Whether to wait for every node, as Swarm does.
-    pub is_for_all: bool,
+    pub waits_for_all: bool,
 }
 
 /// The next action in a rotation.
@@ -170,7 +170,7 @@ const TRUST_TIMEOUT_SECS: u64 = 600;
 /// than a minute.
 const COMPROMISED_TIMEOUT_SECS: u64 = 15;
 /// The maximum number of concurrent renewals, as in Swarm.
-pub const RENEW_AT_ONCE: usize = 30;
+pub const CONCURRENT_RENEWALS_MAX: usize = 30;
 /// How long to wait before asking a node to renew again.
 const RENEW_RETRY_SECS: u64 = 60;
 
@@ -285,7 +285,7 @@ impl Rotation {
     ) -> RotationOutlook<N> {
         let is_counted = |node: &NodeProgress| {
             let silent_secs = now_secs.saturating_sub(node.seen_secs);
-            options.is_for_all || silent_secs <= options.grace_secs
+            options.waits_for_all || silent_secs <= options.grace_secs
         };
         let (counted, stale): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|(_, node)| is_counted(node));
@@ -374,18 +374,22 @@ impl Rotation {
     ) -> RotationAction<N> {
         let remaining = counted.iter().filter(|(_, node)| node.issuer != self.to);
         let is_renewing = |node: &NodeProgress| {
-            node.asked_secs.is_some_and(|requested_at| now_secs.saturating_sub(requested_at) < RENEW_RETRY_SECS)
+            node.requested_secs.is_some_and(|requested_at| {
+                now_secs.saturating_sub(requested_at) < RENEW_RETRY_SECS
+            })
         };
-        let (renewing, mut batch): (Vec<_>, Vec<_>) = remaining.partition(|(_, node)| is_renewing(node));
+        let (renewing, mut batch): (Vec<_>, Vec<_>) =
+            remaining.partition(|(_, node)| is_renewing(node));
         let is_compromised = self.mode == RotationMode::Compromised;
         if !is_compromised
-            && (!renewing.is_empty() || batch.iter().any(|(_, node)| node.rank != RenewalRank::Leader))
+            && (!renewing.is_empty()
+                || batch.iter().any(|(_, node)| node.rank != RenewalRank::Leader))
         {
             batch.retain(|(_, node)| node.rank != RenewalRank::Leader);
         }
         batch.sort_by_key(|(id, node)| (node.rank, *id));
         if !is_compromised {
-            batch.truncate(RENEW_AT_ONCE.saturating_sub(renewing.len()));
+            batch.truncate(CONCURRENT_RENEWALS_MAX.saturating_sub(renewing.len()));
         }
         if batch.is_empty() {
             return RotationAction::Wait;

@@ -58,7 +58,9 @@ pub fn verify(
 
 fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> {
     let body = bytes.strip_prefix(MAGIC)?.strip_prefix(&VERSION)?;
-    let ([key, signed_namespace, reserved, hash, signature], []) = fields(body)? else { return None };
+    let ([key, signed_namespace, reserved, hash, signature], []) = fields(body)? else {
+        return None;
+    };
     let hashed = match hash {
         b"sha256" => digest(&SHA256, message),
         b"sha512" => digest(&SHA512, message),

@@ -78,7 +78,7 @@ struct Field {
     kind: i32,
     is_list: bool,
     /// The type name, if the field is a message.
-    of: String,
+    type_name: String,
 }
 
 macro_rules! fields {
@@ -87,7 +87,7 @@ macro_rules! fields {
             number: field.number(),
             kind: field.r#type.expect("every field has a type"),
             is_list: field.label == Some(REPEATED),
-            of: field.type_name().to_owned(),
+            type_name: field.type_name().to_owned(),
         })
     };
 }
@@ -124,7 +124,7 @@ fn shapes(set: &FileDescriptorSet) -> String {
 fn field_of(field: &Field, maps: &BTreeMap<String, String>) -> Option<String> {
     let kind = match field.kind {
         GROUP => panic!("protobuf groups are not supported"),
-        MESSAGE => match maps.get(&field.of) {
+        MESSAGE => match maps.get(&field.type_name) {
             Some(map) => format!("Map({map})"),
             None if field.is_list => format!("List({})", shape_of(field)),
             None => format!("One({})", shape_of(field)),
@@ -151,7 +151,7 @@ fn map_of(entry: &[Field]) -> String {
 }
 
 fn shape_of(field: &Field) -> String {
-    format!("<{} as Bounded>::SHAPE", rust_path(&field.of))
+    format!("<{} as Bounded>::SHAPE", rust_path(&field.type_name))
 }
 
 /// Returns the path of a generated struct. If prost spells the name differently, the output fails

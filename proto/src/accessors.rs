@@ -34,7 +34,7 @@ words! {
     }
 }
 
-impl v1::Value {
+impl v1::Secret {
     /// Returns the value's spec, or an empty spec if it has none.
     pub fn spec(&self) -> &v1::SecretSpec {
         static EMPTY: v1::SecretSpec = v1::SecretSpec {

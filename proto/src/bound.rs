@@ -19,11 +19,11 @@ const SMALL_BYTES: usize = 16 << 10;
 const BLOCK_BYTES: usize = 32;
 /// The worst-case capacity per list element. The first element allocates room for four, and a
 /// growing list briefly holds both its old buffer and one twice as large.
-const LIST_ROOM: usize = 4;
+const LIST_CAPACITY: usize = 4;
 /// The worst-case capacity per map entry. The first entry allocates room for eleven, and later
 /// leaves may be only half full.
-const MAP_ROOM: usize = 3;
-const MAP_ROOM_FIRST: usize = 12;
+const MAP_CAPACITY: usize = 3;
+const MAP_CAPACITY_FIRST: usize = 12;
 
 /// A message's memory layout, consisting of its struct size and the fields that allocate.
 #[derive(Debug)]
@@ -141,12 +141,12 @@ impl MemoryBudget {
                 0 => {
                     varint(&mut rest)?;
                 }
-                1 => drop(cut(&mut rest, 8)?),
-                5 => drop(cut(&mut rest, 4)?),
+                1 => drop(take_bytes(&mut rest, 8)?),
+                5 => drop(take_bytes(&mut rest, 4)?),
                 2 => {
                     let length = varint(&mut rest)?;
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
-                    let bytes = cut(&mut rest, length)?;
+                    let bytes = take_bytes(&mut rest, length)?;
                     if let Some((index, kind)) = kind {
                         let is_first = started_maps >> index & 1 == 0;
                         started_maps |= 1 << index;
@@ -160,7 +160,7 @@ impl MemoryBudget {
                 _ => return Err(BudgetError::Malformed),
             }
             if let Some((_, Kind::Numbers)) = kind {
-                self.take(LIST_ROOM * size_of::<u64>())?;
+                self.take(LIST_CAPACITY * size_of::<u64>())?;
             }
         }
         Ok(())
@@ -170,22 +170,22 @@ impl MemoryBudget {
         match kind {
             Kind::One(shape) => self.message(shape, bytes),
             Kind::List(shape) => {
-                self.take(LIST_ROOM * shape.bytes + BLOCK_BYTES)?;
+                self.take(LIST_CAPACITY * shape.bytes + BLOCK_BYTES)?;
                 self.message(shape, bytes)
             }
             Kind::Map(shape) => {
-                let capacity = if is_first { MAP_ROOM_FIRST } else { MAP_ROOM };
+                let capacity = if is_first { MAP_CAPACITY_FIRST } else { MAP_CAPACITY };
                 self.take(capacity * shape.bytes + BLOCK_BYTES)?;
                 self.message(shape, bytes)
             }
             Kind::Text => self.text(bytes),
             Kind::Texts => {
-                self.take(LIST_ROOM * size_of::<String>())?;
+                self.take(LIST_CAPACITY * size_of::<String>())?;
                 self.text(bytes)
             }
             Kind::Numbers => {
                 let varints = bytes.iter().filter(|byte| **byte < 0x80).count();
-                self.take(LIST_ROOM * size_of::<u64>().saturating_mul(varints).max(bytes.len()))
+                self.take(LIST_CAPACITY * size_of::<u64>().saturating_mul(varints).max(bytes.len()))
             }
         }
     }
@@ -208,7 +208,7 @@ fn varint(rest: &mut &[u8]) -> Result<u64, BudgetError> {
     Err(BudgetError::Malformed)
 }
 
-fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], BudgetError> {
+fn take_bytes<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], BudgetError> {
     let (bytes, remaining) = rest.split_at_checked(length).ok_or(BudgetError::Malformed)?;
     *rest = remaining;
     Ok(bytes)

@@ -9,7 +9,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 const MESSAGE_BYTES: usize = 4 << 20;
-const TAKEN_MAX: usize = 64 << 20;
+const PEAK_BYTES_MAX: usize = 64 << 20;
 
 fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
     let mut field = Vec::new();
@@ -32,7 +32,7 @@ fn kib(name: &str) -> usize {
 }
 
 /// Returns the peak resident memory during `run` in bytes, relative to the `baseline` baseline.
-fn taken(baseline: usize, run: impl FnOnce()) -> usize {
+fn peak_memory(baseline: usize, run: impl FnOnce()) -> usize {
     // Reset the high-water mark.
     fs::write("/proc/self/clear_refs", "5").expect("a process can reset its own high-water mark");
     run();
@@ -41,7 +41,7 @@ fn taken(baseline: usize, run: impl FnOnce()) -> usize {
 
 /// A test case whose message wraps many copies of one element.
 struct Row {
-    what: &'static str,
+    name: &'static str,
     element: Vec<u8>,
     wrap: fn(Vec<u8>) -> Vec<u8>,
     bound: fn(&[u8]) -> Result<(), BoundError>,
@@ -57,7 +57,7 @@ impl Row {
         let bound = |bytes: &[u8]| bound::<M>(bytes, STORED_MEMORY_BYTES_MAX);
         let read =
             |bytes: &[u8]| drop(M::decode(bytes).expect("the message should be valid protobuf"));
-        Self { what: name, element: element.to_vec(), wrap, bound, read }
+        Self { name, element: element.to_vec(), wrap, bound, read }
     }
 
     fn message(&self, elements: usize) -> Vec<u8> {
@@ -99,8 +99,12 @@ fn rows() -> Vec<Row> {
         Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |elements| {
             field(7, &field(2, &field(2, &elements)))
         }),
-        Row::of::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |elements| elements),
-        Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |elements| elements),
+        Row::of::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |elements| {
+            elements
+        }),
+        Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |elements| {
+            elements
+        }),
     ]
 }
 
@@ -110,15 +114,20 @@ fn decoding_stays_within_the_memory_limit() {
     let baseline = kib("VmRSS:");
     for row in rows() {
         let largest = row.largest();
-        let used_bytes = taken(baseline, || (row.read)(&largest));
-        println!("{}: a {} KiB message used {} MiB", row.what, largest.len() >> 10, used_bytes >> 20);
-        assert!(used_bytes < TAKEN_MAX, "{}: {used_bytes} bytes", row.what);
+        let used_bytes = peak_memory(baseline, || (row.read)(&largest));
+        println!(
+            "{}: a {} KiB message used {} MiB",
+            row.name,
+            largest.len() >> 10,
+            used_bytes >> 20
+        );
+        assert!(used_bytes < PEAK_BYTES_MAX, "{}: {used_bytes} bytes", row.name);
     }
     // As a control, check that unbounded decoding does exceed the limit.
     for row in rows().iter().take(2) {
         let message = row.message(row.elements_max());
-        let used_bytes = taken(baseline, || (row.read)(&message));
-        println!("{}: {} MiB without a bound", row.what, used_bytes >> 20);
-        assert!(used_bytes > TAKEN_MAX, "{}: {used_bytes} bytes", row.what);
+        let used_bytes = peak_memory(baseline, || (row.read)(&message));
+        println!("{}: {} MiB without a bound", row.name, used_bytes >> 20);
+        assert!(used_bytes > PEAK_BYTES_MAX, "{}: {used_bytes} bytes", row.name);
     }
 }

@@ -52,7 +52,8 @@ fn params(name: &str, lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (to_datetime(now - DAY / 24), to_datetime(now + lifetime));
+    (params.not_before, params.not_after) =
+        (to_datetime(now - DAY / 24), to_datetime(now + lifetime));
     params.use_authority_key_identifier_extension = true;
     params
 }
@@ -76,7 +77,9 @@ impl Authority {
         let mut server_params = params("an external CA", DAY);
         server_params.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
         let key = KeyPair::generate().expect("key generation should succeed");
-        let chain = vec![server_params.signed_by(&key, &root).expect("signing should succeed").der().clone()];
+        let chain = vec![
+            server_params.signed_by(&key, &root).expect("signing should succeed").der().clone(),
+        ];
         let acceptor = TlsAcceptor::from(Arc::new(config(chain, &key)));
         let signed = Arc::new(AtomicUsize::new(0));
         let signer = Arc::new(Signer { root, impostor, signed: Arc::clone(&signed) });
@@ -140,7 +143,7 @@ async fn serve(acceptor: TlsAcceptor, signer: Arc<Signer>, stream: TcpStream) ->
         return std::future::pending().await;
     }
     let status = if path == "/broken" { "500 Internal Server Error" } else { "200 OK" };
-    let response = signer.answer(path, &serde_json::from_str(&body)?);
+    let response = signer.respond(path, &serde_json::from_str(&body)?);
     let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", response.len());
     stream.write_all(head.as_bytes()).await?;
     stream.write_all(response.as_bytes()).await?;
@@ -148,7 +151,7 @@ async fn serve(acceptor: TlsAcceptor, signer: Arc<Signer>, stream: TcpStream) ->
 }
 
 impl Signer {
-    fn answer(&self, path: &str, body: &Value) -> String {
+    fn respond(&self, path: &str, body: &Value) -> String {
         match path {
             "/huge" => return " ".repeat(HUGE),
             "/refuses" => {
@@ -177,7 +180,9 @@ impl Signer {
             if is_node { "another".to_owned() } else { text(host) }
         };
         let hosts = hosts.map(|host| {
-            SanType::DnsName(host_name(host).try_into().expect("the host should be a valid DNS name"))
+            SanType::DnsName(
+                host_name(host).try_into().expect("the host should be a valid DNS name"),
+            )
         });
         params.subject_alt_names = hosts.collect();
         if body["profile"] == "CA" {

@@ -94,7 +94,7 @@ impl Shared {
         let mut files = lock(&self.files);
         match (should_fail, is_directory) {
             (true, true) => {}
-            (true, false) => files.lose(ino),
+            (true, false) => files.mark_lost(ino),
             (false, true) => files.mark_directory_flushed(ino),
             (false, false) => files.mark_flushed(ino),
         }
@@ -107,7 +107,7 @@ impl Shared {
 /// dropped before the node.
 pub struct BadDisk {
     shared: Arc<Shared>,
-    at: PathBuf,
+    mount_point: PathBuf,
     session: Option<BackgroundSession>,
 }
 
@@ -138,7 +138,7 @@ impl BadDisk {
             .expect("mounting as root should succeed");
         let shared = Arc::new(Shared {
             faults: Mutex::default(),
-            files: Mutex::new(Files::below(backing_dir)),
+            files: Mutex::new(Files::with_root(backing_dir)),
             waiting: Mutex::default(),
             countdown: Mutex::default(),
         });
@@ -147,7 +147,7 @@ impl BadDisk {
         config.acl = SessionACL::All;
         let session = Session::from_fd(server, device, SessionACL::All, config);
         let session = session.and_then(Session::spawn).expect("the FUSE handshake should succeed");
-        Self { shared, at: mount_point, session: Some(session) }
+        Self { shared, mount_point, session: Some(session) }
     }
 
     /// Changes the active faults. Blocked flushes complete if the disk no longer hangs.
@@ -193,7 +193,7 @@ impl Drop for BadDisk {
     fn drop(&mut self) {
         self.set(|faults| *faults = DiskFaults::default());
         // Use a lazy unmount, which completes when the last open file is closed.
-        rustix::mount::unmount(&self.at, UnmountFlags::DETACH).ok();
+        rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH).ok();
         drop(self.session.take());
     }
 }

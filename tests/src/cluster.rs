@@ -105,7 +105,8 @@ pub fn leader(nodes: &[&Node]) -> usize {
 pub fn voters(node: &Node) -> usize {
     let status = status(node);
     let managers = status.as_ref().and_then(|status| status["Managers"].as_array());
-    managers.map_or(0, |managers| managers.iter().filter(|manager| manager["Voter"] == true).count())
+    managers
+        .map_or(0, |managers| managers.iter().filter(|manager| manager["Voter"] == true).count())
 }
 
 /// Demotes a manager and waits until it is no longer a voter. Stopping it any earlier could break

@@ -92,7 +92,8 @@ impl Console {
         let encode = |text: &str| text.bytes().map(|b| format!("%{b:02X}")).collect::<String>();
         let pairs = fields.iter().map(|(key, value)| format!("{}={}", encode(key), encode(value)));
         let content_type = "Content-Type: application/x-www-form-urlencoded";
-        let headers = format!("{}Origin: http://{}\r\n{content_type}\r\n", self.headers(), self.addr);
+        let headers =
+            format!("{}Origin: http://{}\r\n{content_type}\r\n", self.headers(), self.addr);
         let body = pairs.collect::<Vec<_>>().join("&");
         self.send(&format!("POST {}{path}", self.base), &headers, &body)
     }
@@ -105,7 +106,8 @@ impl Console {
     /// Sends a method and target with exactly these headers. HTTP/1.0 avoids chunked responses.
     pub fn send(&self, request_line: &str, headers: &str, body: &str) -> Response {
         let length = body.len();
-        let request = format!("{request_line} HTTP/1.0\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
+        let request =
+            format!("{request_line} HTTP/1.0\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
         let response = exchange(&self.addr, request.as_bytes()).unwrap();
         let (head, body) = response.split_once("\r\n\r\n").expect("the console should respond");
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::binaries::source_tree;
-use crate::node::{clean, own_address};
+use crate::node::{clean_command, unique_address};
 use crate::packages::{MOUNT_POINT, debian_image};
 use crate::{Run, Scratch, needs, wait_until};
 
@@ -29,7 +29,7 @@ impl Database {
     pub fn for_test(kind: &'static str) -> Self {
         needs::root();
         let launcher = launcher(kind);
-        let host = own_address().split_once(':').unwrap().0.to_owned();
+        let host = unique_address().split_once(':').unwrap().0.to_owned();
         let mut database = Self { kind, host, launcher, data: Scratch::new(), server: None };
         database.start();
         database
@@ -37,7 +37,7 @@ impl Database {
 
     /// Starts the server with its earlier data, and waits until it accepts logins.
     pub fn start(&mut self) {
-        let data_dir = self.data.folder().to_str().unwrap();
+        let data_dir = self.data.dir().to_str().unwrap();
         let mut serve = self.command(&["serve", data_dir, &self.host, PORT]);
         self.server = Some(serve.stdin(Stdio::piped()).spawn().unwrap());
         wait_until("the database starts", || self.login("rotator", ADMIN_PASSWORD).code == Some(0));
@@ -83,7 +83,7 @@ impl Database {
 
     /// Returns a command that runs an action of `databases/run`.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = clean(Path::new("sh"));
+        let mut command = clean_command(Path::new("sh"));
         command.args(["-c", &format!("exec {} \"$@\"", self.launcher), "sh"]).args(args);
         command
     }
@@ -114,10 +114,12 @@ pub fn is_refusal(error: &str) -> bool {
 pub fn with_clients(databases: &[Database], shared: &Scratch) -> Command {
     let mut script = vec![format!("mount --bind \"$0\" {MOUNT_POINT}")];
     script.push(format!("install \"$1\"/* {MOUNT_POINT}"));
-    script.extend(databases.iter().map(|database| format!("{} install {MOUNT_POINT}", database.launcher)));
+    script.extend(
+        databases.iter().map(|database| format!("{} install {MOUNT_POINT}", database.launcher)),
+    );
     script.push("shift; exec \"$@\"".to_owned());
-    let mut command = clean(Path::new("unshare"));
-    command.args(["--mount", "sh", "-ec", &script.join("\n")]).arg(shared.folder());
+    let mut command = clean_command(Path::new("unshare"));
+    command.args(["--mount", "sh", "-ec", &script.join("\n")]).arg(shared.dir());
     command.arg(source_tree().join("packaging/recipes"));
     command
 }

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-use coffer_storage::folder::{Folder, StoredFile};
+use coffer_storage::dir::{Dir, StoredFile};
 use rustix::io::Errno;
 
 /// How long a test waits for another thread before it fails.
@@ -49,7 +49,7 @@ pub enum Operation {
     },
     /// A directory's entries are durable. `folder` has a trailing slash, or is empty for the root.
     FlushNames {
-        folder: String,
+        dir: String,
     },
     /// A marker that the test can find later, for example to record an acknowledgment.
     Mark(u64),
@@ -211,7 +211,7 @@ impl FaultyDisk {
 
     /// Inserts a marker into the recorded operations.
     pub fn mark(&self, mark: u64) {
-        self.done(self.state(), Operation::Mark(mark));
+        self.record(self.state(), Operation::Mark(mark));
     }
 
     /// Schedules a failure.
@@ -251,7 +251,7 @@ impl FaultyDisk {
         self.shared.state.lock().unwrap()
     }
 
-    fn done(&self, mut state: MutexGuard<'_, State>, operation: Operation) {
+    fn record(&self, mut state: MutexGuard<'_, State>, operation: Operation) {
         state.live.apply(&operation);
         state.operations.push(operation);
         drop(state);
@@ -295,7 +295,7 @@ impl StoredFile for File {
         let part = if attempt.is_ok() { bytes } else { &bytes[..bytes.len() / 1024 * 512] };
         let offset = usize::try_from(offset).unwrap();
         let write = Operation::Write { file: self.file, offset, bytes: part.into() };
-        self.disk.done(state, write);
+        self.disk.record(state, write);
         attempt
     }
 
@@ -310,15 +310,16 @@ impl StoredFile for File {
         let file = self.file;
         let operation =
             if attempt.is_ok() { Operation::Flush { file } } else { Operation::Lost { file } };
-        self.disk.done(state, operation);
+        self.disk.record(state, operation);
         attempt
     }
 }
 
-impl Folder for FaultyDisk {
+impl Dir for FaultyDisk {
     fn names(&self) -> io::Result<Vec<String>> {
         let names = self.state().live.names().into_iter();
-        let relative_names = names.filter_map(|name| Some(name.strip_prefix(&self.prefix)?.to_owned()));
+        let relative_names =
+            names.filter_map(|name| Some(name.strip_prefix(&self.prefix)?.to_owned()));
         Ok(relative_names.filter(|name| !name.contains('/')).collect())
     }
 
@@ -356,7 +357,7 @@ impl Folder for FaultyDisk {
         }
         let file = state.files;
         state.files += 1;
-        self.done(state, Operation::Create { name, file });
+        self.record(state, Operation::Create { name, file });
         Ok(Arc::new(File { disk: self.clone(), file }))
     }
 
@@ -366,7 +367,7 @@ impl Folder for FaultyDisk {
         let from = self.full_name(from);
         let to = self.full_name(to);
         let file = state.file(&from)?;
-        self.done(state, Operation::Rename { from, to, file });
+        self.record(state, Operation::Rename { from, to, file });
         Ok(())
     }
 
@@ -375,19 +376,19 @@ impl Folder for FaultyDisk {
         state.attempt(Call::Remove)?;
         let name = self.full_name(name);
         let file = state.file(&name)?;
-        self.done(state, Operation::Remove { name, file });
+        self.record(state, Operation::Remove { name, file });
         Ok(())
     }
 
     fn flush(&self) -> io::Result<()> {
         let mut state = self.state();
         state.attempt(Call::FlushNames)?;
-        self.done(state, Operation::FlushNames { folder: self.prefix.clone() });
+        self.record(state, Operation::FlushNames { dir: self.prefix.clone() });
         Ok(())
     }
 
     /// Directories are implicit, and exist as soon as they contain a file.
-    fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
+    fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
         let shared = Arc::clone(&self.shared);
         Ok(Arc::new(Self { shared, prefix: format!("{}/", self.full_name(name)) }))
     }

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::hosts::{Hosts, on};
-use crate::node::clean;
+use crate::hosts::{Hosts, command_on};
+use crate::node::clean_command;
 use crate::packages::debian;
 use crate::run::Run;
 use crate::scratch::Scratch;
@@ -64,7 +64,7 @@ pub struct Engine {
     scratch: Scratch,
     hosts: Arc<Hosts>,
     /// The index of this engine's host.
-    at: usize,
+    index: usize,
     networks: Networks,
     child: Child,
 }
@@ -76,13 +76,13 @@ fn programs() -> PathBuf {
 
 /// Returns a command for the Docker CLI.
 pub fn docker() -> Command {
-    clean(&programs().join("usr/bin/docker"))
+    clean_command(&programs().join("usr/bin/docker"))
 }
 
 impl Engine {
     /// Starts an engine.
     pub fn for_test() -> Self {
-        Self::together(1).remove(0)
+        Self::start_many(1).remove(0)
     }
 
     /// Starts an engine with the usual networking, including bridges, container names and published
@@ -92,7 +92,7 @@ impl Engine {
     }
 
     /// Starts `count` engines that can reach each other.
-    pub fn together(count: usize) -> Vec<Self> {
+    pub fn start_many(count: usize) -> Vec<Self> {
         Self::start(count, Networks::None)
     }
 
@@ -103,7 +103,7 @@ impl Engine {
             let scratch = Scratch::new();
             let hosts = Arc::clone(&hosts);
             let child = command(&programs, &scratch, &hosts.host(index), networks).spawn();
-            Self { scratch, hosts, at: index, networks, child: child.expect("the engine should start") }
+            Self { scratch, hosts, index, networks, child: child.expect("the engine should start") }
         };
         let engines: Vec<Self> = (0..count).map(start_engine).collect();
         for engine in &engines {
@@ -122,7 +122,7 @@ impl Engine {
     pub fn boot(&mut self, before: &str) {
         let programs = programs();
         let mut command =
-            command(&programs, &self.scratch, &self.hosts.host(self.at), self.networks);
+            command(&programs, &self.scratch, &self.hosts.host(self.index), self.networks);
         self.child = command.env("BEFORE", before).spawn().expect("the engine should start");
         wait_until("the engine is ready", || self.call("GET", "/_ping", "").is_some());
     }
@@ -134,12 +134,12 @@ impl Engine {
 
     /// Returns the address at which the engine reaches `port` on this host.
     pub fn host(&self, port: u16) -> String {
-        format!("{}:{port}", self.hosts.outside())
+        format!("{}:{port}", self.hosts.outside_address())
     }
 
     /// Returns the engine's IP address.
     pub fn address(&self) -> String {
-        self.hosts.address(self.at)
+        self.hosts.address(self.index)
     }
 
     /// Returns a command for the Docker CLI from the same packages.
@@ -153,7 +153,7 @@ impl Engine {
     }
 
     /// Runs a shell script in the engine's mount namespace.
-    pub fn inside(&self, script: &str) {
+    pub fn run_inside(&self, script: &str) {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.child.id());
         let run = Run::of(Command::new("nsenter").args([&namespace, "sh", "-ec", script]), b"");
         run.assert_ok();
@@ -212,7 +212,13 @@ impl Engine {
         self.send(method, path, "application/json", body.as_bytes())
     }
 
-    fn send(&self, method: &str, path: &str, content_type: &str, body: &[u8]) -> Option<EngineResponse> {
+    fn send(
+        &self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: &[u8],
+    ) -> Option<EngineResponse> {
         let mut stream = UnixStream::connect(self.socket()).ok()?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
         let head = format!(
@@ -246,7 +252,8 @@ impl Engine {
     /// Returns the `Swarm` section of the engine's `/info`.
     pub fn swarm(&self) -> Value {
         let response = self.call("GET", "/info", "").expect("the engine should respond");
-        let info: Value = serde_json::from_str(&response.body).expect("the response should be JSON");
+        let info: Value =
+            serde_json::from_str(&response.body).expect("the response should be JSON");
         info["Swarm"].clone()
     }
 }
@@ -266,7 +273,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
     let log = File::create(scratch.path("log")).expect("the scratch directory should be writable");
-    let mut command = on(host, Path::new("unshare"));
+    let mut command = command_on(host, Path::new("unshare"));
     command
         .args(["--mount", "sh", "-c", START, "sh"])
         .arg(programs.join("usr/sbin/dockerd"))

@@ -31,7 +31,8 @@ pub fn environment(node: &Node) -> Vec<(String, String)> {
 pub fn step(node: &Node, seconds: i64) {
     let temp_file = node.scratch().path("clock-draft");
     let file = node.scratch().path(OFFSET);
-    fs::write(&temp_file, format!("{seconds:+}s\n")).expect("the scratch directory should be writable");
+    fs::write(&temp_file, format!("{seconds:+}s\n"))
+        .expect("the scratch directory should be writable");
     fs::rename(&temp_file, &file).expect("the scratch directory should be writable");
 }
 

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 pub const LENGTHS: &str = "lengths";
 
 /// Returns the golden directory for a format.
-pub fn folder(format: &str) -> PathBuf {
+pub fn golden_dir(format: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(format)
 }
 
 /// Creates a copy that a manager can start from.
 pub fn copy(format: &str, to: &Path) {
-    let from = folder(format);
+    let from = golden_dir(format);
     for line in fs::read_to_string(from.join(LENGTHS)).unwrap().lines() {
         let (path, length) = line.split_once(' ').unwrap();
         let mut bytes = fs::read(from.join(path)).unwrap();

@@ -55,8 +55,9 @@ impl Hosts {
 
     /// Checks connectivity using ARP, which the host's firewall does not drop.
     fn is_connected(&self, index: usize) -> bool {
-        let mut bash = on(&self.host(index), Path::new("bash"));
-        bash.arg("-c").arg(format!("echo >/dev/udp/{0}/9; ip neighbour show {0}", self.outside()));
+        let mut bash = command_on(&self.host(index), Path::new("bash"));
+        bash.arg("-c")
+            .arg(format!("echo >/dev/udp/{0}/9; ip neighbour show {0}", self.outside_address()));
         String::from_utf8_lossy(&bash.output().expect("the ip command should be available").stdout)
             .contains("lladdr")
     }
@@ -89,14 +90,14 @@ impl Hosts {
     }
 
     /// Returns the real host's address on the bridge.
-    pub fn outside(&self) -> String {
+    pub fn outside_address(&self) -> String {
         format!("{}.254", self.network)
     }
 }
 
 /// Returns a command that runs `program` on a simulated host.
-pub fn on(host: &str, program: &Path) -> Command {
-    let mut command = crate::node::clean(Path::new("ip"));
+pub fn command_on(host: &str, program: &Path) -> Command {
+    let mut command = crate::node::clean_command(Path::new("ip"));
     command.args(["netns", "exec", host]).arg(program);
     command
 }

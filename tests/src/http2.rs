@@ -35,7 +35,11 @@ pub fn floods() -> [(&'static str, Vec<u8>, Frames); 5] {
                 [open_stream(stream), frame(3, 0, stream, &8_u32.to_be_bytes())].concat()
             }),
         ),
-        ("calls that are never finished", vec![], Box::new(move |count| open_stream(count * 2 + 1))),
+        (
+            "calls that are never finished",
+            vec![],
+            Box::new(move |count| open_stream(count * 2 + 1)),
+        ),
         ("empty data", open_stream(1), Box::new(|_| frame(0, 0, 1, &[]))),
         ("pings", vec![], Box::new(|_| frame(6, 0, 0, &[7; 8]))),
     ]
@@ -43,10 +47,12 @@ pub fn floods() -> [(&'static str, Vec<u8>, Frames); 5] {
 
 /// Encodes the headers of a gRPC call.
 fn call(stream: u32, path: &str) -> Vec<u8> {
-    let encode = |encode: &str| [&[u8::try_from(encode.len()).unwrap()], encode.as_bytes()].concat();
+    let encode =
+        |encode: &str| [&[u8::try_from(encode.len()).unwrap()], encode.as_bytes()].concat();
     // Use HPACK static indexes for `:method: POST`, `:scheme: http`, and the names `:path` and
     // `content-type`.
-    let headers = [&[0x83, 0x86, 0x04][..], &encode(path), &[0x0f, 0x10], &encode("application/grpc")];
+    let headers =
+        [&[0x83, 0x86, 0x04][..], &encode(path), &[0x0f, 0x10], &encode("application/grpc")];
     frame(1, 4, stream, &headers.concat())
 }
 
@@ -93,9 +99,11 @@ impl Windows {
 
     /// Returns a call that can accept more data, and how many bytes to send.
     fn next(&self) -> Option<(usize, usize)> {
-        let open_calls = self.calls.iter().enumerate().filter_map(|(index, window)| Some((index, (*window)?)));
+        let open_calls =
+            self.calls.iter().enumerate().filter_map(|(index, window)| Some((index, (*window)?)));
         let (call, window) = open_calls.max_by_key(|(_, window)| *window)?;
-        let available = usize::try_from(window.min(self.connection)).ok().filter(|available| *available > 0)?;
+        let available =
+            usize::try_from(window.min(self.connection)).ok().filter(|available| *available > 0)?;
         Some((call, available.min(FRAME_BYTES)))
     }
 }

@@ -45,7 +45,7 @@ pub struct Envelope {
 
 /// A client that uses a node's stolen identity.
 pub struct Impostor {
-    own: Membership,
+    membership: Membership,
     tls: Arc<Tls>,
     /// Open connections, by address and by whether they use the peer link.
     channels: Mutex<BTreeMap<(String, bool), Channel>>,
@@ -77,7 +77,7 @@ struct CannedResponses {
 }
 
 impl CannedResponses {
-    async fn answer(
+    async fn respond(
         self,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
@@ -106,7 +106,7 @@ async fn serve(listener: TcpListener, tls: Arc<Tls>, responses: CannedResponses)
             let (inner, mut outer) = tokio::io::duplex(64 << 10);
             let layer = tower::layer::layer_fn(move |_| {
                 let responses = responses.clone();
-                tower::service_fn(move |request| responses.clone().answer(request))
+                tower::service_fn(move |request| responses.clone().respond(request))
             });
             let incoming = tokio_stream::once(Ok::<_, std::io::Error>(inner));
             let mut server = tonic::transport::Server::builder().layer(layer);
@@ -123,7 +123,8 @@ pub fn credentials(node: &Node) -> Credentials {
     let read_file = |name| {
         fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
     };
-    let disk_key = DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
+    let disk_key =
+        DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
     identity::parse(disk_key.expose(), &read_file(identity::NAME))
         .expect("the state file should be valid")
 }
@@ -133,8 +134,10 @@ pub fn membership(node: &Node) -> Membership {
     let read_file = |name| {
         fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
     };
-    let disk_key = DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
-    Membership::parse(disk_key.expose(), &read_file(node::NAME)).expect("the state file should be valid")
+    let disk_key =
+        DiskKey::parse(&read_file(disk_key::NAME)).expect("the node should not be locked");
+    Membership::parse(disk_key.expose(), &read_file(node::NAME))
+        .expect("the state file should be valid")
 }
 
 /// Reads a manager's peer keys. A worker has none.
@@ -162,7 +165,14 @@ impl Impostor {
             runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
         let channels = Mutex::default();
         let server_name = "swarm-manager";
-        Self { own: membership(node), tls, channels, uses_key_only: false, server_name, runtime }
+        Self {
+            membership: membership(node),
+            tls,
+            channels,
+            uses_key_only: false,
+            server_name,
+            runtime,
+        }
     }
 
     /// Sets the peer key that authenticates calls between managers.
@@ -209,7 +219,8 @@ impl Impostor {
         let listener =
             runtime.block_on(TcpListener::bind(addr)).expect("the address should be free");
         let received = Arc::default();
-        let by_path = responses.iter().map(|(path, response)| ((*path).to_owned(), response.clone()));
+        let by_path =
+            responses.iter().map(|(path, response)| ((*path).to_owned(), response.clone()));
         let responses = CannedResponses {
             by_path: Arc::new(by_path.collect()),
             received: Arc::clone(&received),
@@ -220,20 +231,20 @@ impl Impostor {
 
     /// Returns the impersonated node's Raft ID.
     pub fn raft_id(&self) -> u64 {
-        self.own.raft_id
+        self.membership.raft_id
     }
 
     /// Returns the impersonated node's ID.
     pub fn id(&self) -> String {
-        self.own.node.to_string()
+        self.membership.node.to_string()
     }
 
     /// Returns the metadata that the real node would send to this manager.
     pub fn envelope(&self, to: &Node) -> Envelope {
         Envelope {
-            cluster: self.own.cluster.to_string(),
-            epoch: self.own.recovery_epoch.to_string(),
-            from: self.own.raft_id.to_string(),
+            cluster: self.membership.cluster.to_string(),
+            epoch: self.membership.recovery_epoch.to_string(),
+            from: self.membership.raft_id.to_string(),
             to: membership(to).raft_id.to_string(),
         }
     }
@@ -272,8 +283,8 @@ impl Impostor {
         message: &impl Message,
     ) -> Result<Vec<u8>, Status> {
         let mut request = Request::new(message.encode_to_vec());
-        put(&mut request, envelope);
-        self.bounded(async {
+        set_metadata(&mut request, envelope);
+        self.with_timeout(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
             Ok(grpc.unary(request, parse_path(path), Bytes).await?.into_inner())
         })
@@ -282,8 +293,8 @@ impl Impostor {
     /// Makes a client-streaming call and returns its single response.
     pub fn send(&self, to: &Node, path: &str, messages: Vec<Vec<u8>>) -> Result<Vec<u8>, Status> {
         let mut request = Request::new(tokio_stream::iter(messages));
-        put(&mut request, &self.envelope(to));
-        self.bounded(async {
+        set_metadata(&mut request, &self.envelope(to));
+        self.with_timeout(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
             Ok(grpc.client_streaming(request, parse_path(path), Bytes).await?.into_inner())
         })
@@ -308,8 +319,8 @@ impl Impostor {
         message: Vec<u8>,
     ) -> Result<(Vec<u8>, tonic::Streaming<Vec<u8>>), Status> {
         let mut request = Request::new(message);
-        put(&mut request, &self.envelope(to));
-        self.bounded(async {
+        set_metadata(&mut request, &self.envelope(to));
+        self.with_timeout(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
             let mut responses =
                 grpc.server_streaming(request, parse_path(path), Bytes).await?.into_inner();
@@ -329,10 +340,11 @@ impl Impostor {
         messages: Vec<Vec<u8>>,
     ) -> Result<Vec<Vec<u8>>, Status> {
         let mut request = Request::new(tokio_stream::iter(messages));
-        put(&mut request, &self.envelope(to));
-        self.bounded(async {
+        set_metadata(&mut request, &self.envelope(to));
+        self.with_timeout(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            let mut responses = grpc.streaming(request, parse_path(path), Bytes).await?.into_inner();
+            let mut responses =
+                grpc.streaming(request, parse_path(path), Bytes).await?.into_inner();
             let mut received = Vec::new();
             while let Some(response) = responses.message().await? {
                 received.push(response);
@@ -341,7 +353,7 @@ impl Impostor {
         })
     }
 
-    fn bounded<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    fn with_timeout<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let to_timeout = |_| Status::deadline_exceeded("timed out waiting for a response");
         self.runtime.block_on(async {
             tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(to_timeout).flatten()
@@ -360,7 +372,7 @@ fn parse_path(path: &str) -> PathAndQuery {
     PathAndQuery::try_from(path).expect("the path should be valid")
 }
 
-fn put<T>(request: &mut Request<T>, envelope: &Envelope) {
+fn set_metadata<T>(request: &mut Request<T>, envelope: &Envelope) {
     let Envelope { cluster, epoch, from, to } = envelope;
     for (key, value) in [("cluster", cluster), ("epoch", epoch), ("from", from), ("to", to)] {
         let key = AsciiMetadataKey::from_bytes(format!("coffer-{key}").as_bytes());

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::binaries;
 use crate::daemon::Daemon;
-use crate::hosts::{Hosts, on};
+use crate::hosts::{Hosts, command_on};
 use crate::needs;
 use crate::processes;
 use crate::run::Run;
@@ -60,7 +60,7 @@ impl Node {
 
     /// Gives the node a unique loopback address.
     pub fn with_address(self) -> Self {
-        Self { address: Some(own_address()), ..self }
+        Self { address: Some(unique_address()), ..self }
     }
 
     /// Makes the node listen on the given local address.
@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// Makes the node advertise a proxy's address.
-    pub fn behind(self, advertised: &str) -> Self {
+    pub fn behind_proxy(self, advertised: &str) -> Self {
         Self { advertised: Some(advertised.to_owned()), ..self }
     }
 
@@ -184,8 +184,8 @@ impl Node {
         advertised: Option<&str>,
     ) -> Command {
         let mut command = match &self.host {
-            None => clean(program),
-            Some(host) => on(host, program),
+            None => clean_command(program),
+            Some(host) => command_on(host, program),
         };
         command.args(role);
         command.arg("--state-dir").arg(self.state_dir()).arg("--run-dir").arg(self.run_dir());
@@ -209,7 +209,7 @@ impl Node {
 
     /// Like `coffer_command`, but runs the given copy of the binary.
     pub fn coffer_at(&self, program: &Path, args: &[&str]) -> Command {
-        let mut command = clean(program);
+        let mut command = clean_command(program);
         command.arg("-H").arg(format!("unix://{}", self.socket().display())).args(args);
         command
     }
@@ -284,7 +284,8 @@ impl Node {
         // Ignore `consumers.json`. It records the secret versions used by containers and systemd
         // units, which outlive the daemon.
         let leftovers = fs::read_dir(self.run_dir()).unwrap().flatten();
-        let leftovers: Vec<_> = leftovers.filter(|file| file.file_name() != "consumers.json").collect();
+        let leftovers: Vec<_> =
+            leftovers.filter(|file| file.file_name() != "consumers.json").collect();
         assert!(leftovers.is_empty(), "left in the run directory: {leftovers:?}");
         let running = processes::with_argument(self.scratch.name());
         assert!(running.is_empty(), "processes {running:?} are still running");
@@ -294,14 +295,14 @@ impl Node {
 
 /// Picks one of sixteen million loopback addresses at random, so that concurrent tests do not
 /// collide.
-pub fn own_address() -> String {
+pub fn unique_address() -> String {
     let [_, first, second, third, ..] = random_number().to_le_bytes();
     // Avoid 127.0.0.x, which other software uses.
     format!("127.{}.{second}.{third}:{PORT}", first.max(1))
 }
 
 /// Returns a command without the environment variables meant for the host's real daemon.
-pub fn clean(program: &Path) -> Command {
+pub fn clean_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("COFFER") {

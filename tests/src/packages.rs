@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::binaries::{source_tree, target_dir};
-use crate::node::clean;
+use crate::node::clean_command;
 use crate::{Daemon, Node, needs};
 
 /// The path at which tasks see an image's files. They cannot use the original path, because the
@@ -84,7 +84,7 @@ pub fn debian_program(name: &str, packages: &[&str]) -> PathBuf {
 pub fn start_with_mount<'a>(node: &'a Node, root: &str) -> Daemon<'a> {
     needs::root();
     let cofferd = node.cofferd();
-    let mut command = clean(Path::new("unshare"));
+    let mut command = clean_command(Path::new("unshare"));
     let script = format!(r#"mount --bind "$0" {MOUNT_POINT} && exec "$@""#);
     command.args(["--mount", "sh", "-c", &script, root]);
     command.arg(cofferd.get_program()).args(cofferd.get_args());

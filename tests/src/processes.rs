@@ -32,8 +32,9 @@ impl Process {
         self.signal(Signal::STOP).expect("the process should be running");
         crate::wait_until("every thread has stopped", || {
             let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten();
-            let mut states =
-                threads.flatten().flat_map(|thread| fs::read_to_string(thread.path().join("status")));
+            let mut states = threads
+                .flatten()
+                .flat_map(|thread| fs::read_to_string(thread.path().join("status")));
             states.all(|status| status.contains("State:\tT"))
         });
     }
@@ -89,11 +90,11 @@ pub fn with_argument(text: &str) -> Vec<u32> {
 /// because they share their parent's command line until they call `exec`. Age is based on start
 /// time, since PIDs wrap around.
 pub fn first_with_argument(text: &str) -> Option<Process> {
-    first(with_argument(text))
+    oldest(with_argument(text))
 }
 
 /// Returns the oldest of the given processes that is not a child of another.
-pub fn first(pids: Vec<u32>) -> Option<Process> {
+pub fn oldest(pids: Vec<u32>) -> Option<Process> {
     let stats: Vec<Stat> = pids.into_iter().filter_map(stat).collect();
     let is_child = |stat: &&Stat| stats.iter().any(|other| other.process.pid == stat.parent);
     let first = stats.iter().filter(|stat| !is_child(stat)).min_by_key(|stat| stat.process.started);

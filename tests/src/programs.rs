@@ -69,7 +69,8 @@ fn launcher(name: &str) -> (&str, String) {
         "ansible" => {
             let python = python_with(&python("ansible"));
             let part = "ansible_collections/community/hashi_vault/";
-            let collections = quoted(&packages::python_part("hashi-vault", "ansible==12.3.0", part));
+            let collections =
+                quoted(&packages::python_part("hashi-vault", "ansible==12.3.0", part));
             let settings = format!(
                 "LC_ALL=C.UTF-8 ANSIBLE_REMOTE_TMP=$HOME/tmp ANSIBLE_COLLECTIONS_PATH={collections}"
             );

@@ -129,7 +129,8 @@ async fn serve(
         tokio::spawn(async move {
             let proxy = stream.local_addr().expect("the stream should be connected");
             let current_pids = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let from = tokio::task::spawn_blocking(move || dialer(source, proxy, &current_pids)).await;
+            let from =
+                tokio::task::spawn_blocking(move || dialer(source, proxy, &current_pids)).await;
             // If the connecting manager cannot be identified, it has already disconnected.
             let Ok(Some(from)) = from else { return };
             let Ok(upstream) = TcpStream::connect(target).await else { return };
@@ -138,8 +139,8 @@ async fn serve(
             let (from_read, from_write) = stream.into_split();
             let (to_read, to_write) = upstream.into_split();
             tokio::select! {
-                () = pass(from_read, to_write, from, to, rules.clone()) => {}
-                () = pass(to_read, from_write, to, from, rules) => {}
+                () = relay(from_read, to_write, from, to, rules.clone()) => {}
+                () = relay(to_read, from_write, to, from, rules) => {}
             }
         });
     }
@@ -147,7 +148,7 @@ async fn serve(
 
 /// Forwards bytes in one direction according to its rule, until either side closes or the
 /// connection is broken.
-async fn pass(
+async fn relay(
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
     from: usize,
@@ -221,7 +222,8 @@ fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
     // Match any interface, and do not filter by socket cookie.
     request.extend([0; 4]);
     request.extend([0xff; 8]);
-    let diag_socket = socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::SOCK_DIAG)).ok()?;
+    let diag_socket =
+        socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::SOCK_DIAG)).ok()?;
     rustix::net::send(&diag_socket, &request, SendFlags::empty()).ok()?;
     let mut response = [0; 1_024];
     let (length, _) = rustix::net::recv(&diag_socket, &mut response, RecvFlags::empty()).ok()?;

@@ -75,7 +75,9 @@ impl Receiver {
     /// Returns all attempts to deliver a message of this type whose data contains `text`.
     pub fn attempts(&self, kind: &str, text: &str) -> Vec<Delivery> {
         let mut deliveries = self.inbox.lock().unwrap().deliveries.clone();
-        deliveries.retain(|delivery| delivery.body["type"] == kind && delivery.body["data"].to_string().contains(text));
+        deliveries.retain(|delivery| {
+            delivery.body["type"] == kind && delivery.body["data"].to_string().contains(text)
+        });
         deliveries
     }
 

@@ -44,16 +44,18 @@ impl Registry {
         assert!(status.expect("tar should be available").success());
         let read_file =
             |name: &str| fs::read(dir.join(name)).expect("the file should be in the archive");
-        let contents: Value =
-            serde_json::from_slice(&read_file("manifest.json")).expect("the manifest should be JSON");
+        let contents: Value = serde_json::from_slice(&read_file("manifest.json"))
+            .expect("the manifest should be JSON");
         let config = &contents[0]["Config"];
         let layer = &contents[0]["Layers"][0];
         let config = read_file(config.as_str().expect("the manifest should name a config"));
         let layer = read_file(layer.as_str().expect("the manifest should name a layer"));
-        let config_json: Value = serde_json::from_slice(&config).expect("the config should be JSON");
+        let config_json: Value =
+            serde_json::from_slice(&config).expect("the config should be JSON");
         let layer_digest =
             config_json["rootfs"]["diff_ids"][0].as_str().expect("the config should list a layer");
-        let config_digest = contents[0]["Config"].as_str().expect("the manifest should name a config");
+        let config_digest =
+            contents[0]["Config"].as_str().expect("the manifest should name a config");
         let config_digest =
             config_digest.rsplit('/').next().expect("the config path should have a file name");
         let config_digest = format!("sha256:{}", config_digest.trim_end_matches(".json"));

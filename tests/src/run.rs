@@ -30,7 +30,7 @@ impl Run {
         let output = child.wait_with_output().expect("the program should be waitable");
         let to_string = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let stdout = to_string(output.stdout);
-        let stderr = without_waiting(&to_string(output.stderr));
+        let stderr = strip_wait_notices(&to_string(output.stderr));
         Self { code: output.status.code(), stdout, stderr }
     }
 
@@ -68,7 +68,7 @@ impl Run {
     }
 }
 
-fn without_waiting(stderr: &str) -> String {
+fn strip_wait_notices(stderr: &str) -> String {
     let prefixes = [
         "waiting for the managers to elect a leader",
         "waiting for the daemon to respond\n",

@@ -22,7 +22,7 @@ impl Scratch {
     }
 
     /// Returns the directory's path.
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.path
     }
 

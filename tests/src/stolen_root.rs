@@ -34,7 +34,8 @@ impl StolenRoot {
         }
         let [cert_path, key_path] =
             files.each_ref().map(|path| path.to_str().expect("test paths are UTF-8"));
-        let rotate_args = ["cluster", "ca", "--rotate", "--ca-cert", cert_path, "--ca-key", key_path];
+        let rotate_args =
+            ["cluster", "ca", "--rotate", "--ca-cert", cert_path, "--ca-key", key_path];
         assert_eq!(node.coffer(&rotate_args).code, Some(0));
         assert_eq!(node.coffer(&["cluster", "ca"]).assert_ok(), certificate);
         Self { key, certificate }
@@ -62,9 +63,13 @@ impl StolenRoot {
             lifetime_secs: LIFETIME_SECS,
             serial: [8; 20],
         };
-        let chain =
-            issue_leaf(&plan, &public_key, &self.certificate, &root).expect("signing should succeed");
-        Credentials { chain, key: leaf_key.expose().to_vec().into(), roots: self.certificate.clone() }
+        let chain = issue_leaf(&plan, &public_key, &self.certificate, &root)
+            .expect("signing should succeed");
+        Credentials {
+            chain,
+            key: leaf_key.expose().to_vec().into(),
+            roots: self.certificate.clone(),
+        }
     }
 }
 

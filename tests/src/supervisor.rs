@@ -8,23 +8,23 @@ use crate::processes::{self, Process, family, with_argument};
 use crate::wait::{wait_for, wait_until, wait_until_none};
 
 /// Returns the supervised daemon, if one is running.
-fn held(node: &Node) -> Option<Process> {
+fn supervised_daemon(node: &Node) -> Option<Process> {
     let supervised_pids = with_argument("--held");
     let node_pids = with_argument(node.scratch().name());
-    processes::first(node_pids.into_iter().filter(|pid| supervised_pids.contains(pid)).collect())
+    processes::oldest(node_pids.into_iter().filter(|pid| supervised_pids.contains(pid)).collect())
 }
 
 /// Waits for the supervised daemon and returns it.
 #[track_caller]
 pub fn daemon(node: &Node) -> Process {
-    wait_for("a daemon", || held(node))
+    wait_for("a daemon", || supervised_daemon(node))
 }
 
 /// Waits until a daemon other than `before` is serving requests.
 #[track_caller]
 pub fn wait_for_another(node: &Node, before: Process) {
     wait_until("a new daemon is ready", || {
-        held(node).is_some_and(|current| current != before)
+        supervised_daemon(node).is_some_and(|current| current != before)
             && node.coffer(&["service", "ls"]).code == Some(0)
     });
 }
@@ -41,7 +41,9 @@ pub fn kill_daemon(node: &Node) {
 #[track_caller]
 pub fn kill_orphan(node: &Node) {
     let supervised_pids = with_argument("--held");
-    let node_pids = || with_argument(node.scratch().name()).into_iter().filter(|pid| supervised_pids.contains(pid));
+    let node_pids = || {
+        with_argument(node.scratch().name()).into_iter().filter(|pid| supervised_pids.contains(pid))
+    };
     let family: Vec<_> = node_pids().flat_map(family).collect();
     for pid in node_pids() {
         let pid = Pid::from_raw(pid.try_into().expect("the PID should be valid"));

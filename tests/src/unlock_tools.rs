@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::needs;
-use crate::node::clean;
+use crate::node::clean_command;
 use crate::packages::debian_image;
 
 const PACKAGES: [&str; 8] =
@@ -34,7 +34,7 @@ impl UnlockTools {
 
     /// Returns a command that runs its arguments in a mount namespace with the packages installed.
     pub fn command(&self) -> Command {
-        let mut command = clean(Path::new("unshare"));
+        let mut command = clean_command(Path::new("unshare"));
         command.args(["--mount", "sh", "-ec", OVERLAY]).arg(&self.image).env("no_proxy", "*");
         command
     }

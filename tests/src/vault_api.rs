@@ -28,7 +28,8 @@ pub fn serving(node: Node) -> Node {
 /// Grants `role` over `names` to an identity, which is created if needed, and returns a new token.
 #[track_caller]
 pub fn token(node: &Node, identity: &str, role: &str, names: &str) -> String {
-    let create_args = ["access", "token", "create", "-qy", identity, "--role", role, "--names", names];
+    let create_args =
+        ["access", "token", "create", "-qy", identity, "--role", role, "--names", names];
     let run = node.coffer(&create_args);
     assert_eq!(run.code, Some(0), "{run:?}");
     run.stdout.trim().to_owned()

@@ -87,7 +87,11 @@ pub fn holds_for(description: &str, duration: Duration, mut condition: impl FnMu
 /// Waits until the condition has held continuously for `duration`. This tolerates a spurious election
 /// on a busy machine.
 #[track_caller]
-pub fn wait_until_lasting(description: &str, duration: Duration, mut condition: impl FnMut() -> bool) {
+pub fn wait_until_lasting(
+    description: &str,
+    duration: Duration,
+    mut condition: impl FnMut() -> bool,
+) {
     let mut since = None;
     wait_until(description, || {
         since = condition().then(|| since.unwrap_or_else(Instant::now));

@@ -251,7 +251,7 @@ pub const ALERTS: &[(&str, &str)] = &[
 
 /// A problem that `coffer doctor` can report about a machine.
 pub struct Finding {
-    pub what: &'static str,
+    pub subject: &'static str,
     /// Whether the finding is graded bad, rather than just poor.
     pub is_bad: bool,
     /// A part of the finding's message.
@@ -260,11 +260,11 @@ pub struct Finding {
 }
 
 const fn bad(subject: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
-    Finding { what: subject, is_bad: true, text, tested_by }
+    Finding { subject, is_bad: true, text, tested_by }
 }
 
 const fn poor(subject: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
-    Finding { what: subject, is_bad: false, text, tested_by }
+    Finding { subject, is_bad: false, text, tested_by }
 }
 
 const MACHINES: &str = "doctor_finds_machine_problems";
@@ -313,7 +313,7 @@ impl Warning {
     }
 
     /// Returns whether an actual warning matches this row.
-    pub fn is(&self, actual: &str) -> bool {
+    pub fn matches(&self, actual: &str) -> bool {
         let mut parts = self.text.split(['{', '}']).step_by(2);
         let first = parts.next().unwrap_or_default();
         let Some(mut rest) = actual.strip_prefix(first) else { return false };

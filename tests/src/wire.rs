@@ -30,7 +30,7 @@ pub struct Wire {
 /// A stream of responses.
 pub struct Stream<'a> {
     wire: &'a Wire,
-    answers: Streaming<Vec<u8>>,
+    responses: Streaming<Vec<u8>>,
 }
 
 impl Wire {
@@ -132,12 +132,12 @@ impl Wire {
             let path = PathAndQuery::try_from(path).expect("the path should be valid");
             grpc.server_streaming(Request::new(message), path, Bytes).await
         });
-        Ok(Stream { wire: self, answers: responses?.into_inner() })
+        Ok(Stream { wire: self, responses: responses?.into_inner() })
     }
 
     /// Reads a stream until it ends, fails, or `time_limit` has elapsed.
     pub fn drain(&self, path: &str, message: Vec<u8>, time_limit: Duration) {
-        let Ok(Stream { answers: mut responses, .. }) = self.stream(path, message) else { return };
+        let Ok(Stream { mut responses, .. }) = self.stream(path, message) else { return };
         let read_all = async { while let Ok(Some(_)) = responses.message().await {} };
         self.runtime.block_on(async { tokio::time::timeout(time_limit, read_all).await.ok() });
     }
@@ -153,7 +153,7 @@ impl Wire {
 impl Stream<'_> {
     /// Returns the next response, or `None` at the end of the stream.
     pub fn message(&mut self) -> Result<Option<Vec<u8>>, Status> {
-        self.wire.runtime.block_on(self.answers.message())
+        self.wire.runtime.block_on(self.responses.message())
     }
 }
 

@@ -66,10 +66,11 @@ impl Cluster {
     pub(crate) async fn channel(&self) -> Result<Channel, Status> {
         let mut shared = self.connection.lock().await;
         let logged_in_at = self.environment.logged_in_at();
-        let channel = match shared.take().filter(|connection| connection.logged_in_at == logged_in_at) {
-            Some(connection) => connection.channel,
-            None => self.environment.connect().await?,
-        };
+        let channel =
+            match shared.take().filter(|connection| connection.logged_in_at == logged_in_at) {
+                Some(connection) => connection.channel,
+                None => self.environment.connect().await?,
+            };
         *shared = Some(Connection { channel: channel.clone(), logged_in_at });
         Ok(channel)
     }

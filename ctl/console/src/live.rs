@@ -91,7 +91,8 @@ impl Content {
     async fn next_fragment(&mut self, earliest: Instant) -> Result<String, ConsoleError> {
         let Self::Live(fragments) = self else { return std::future::pending().await };
         sleep_until(earliest).await;
-        let end_of_stream = || Err(Status::unavailable("The manager stopped sending updates.").into());
+        let end_of_stream =
+            || Err(Status::unavailable("The manager stopped sending updates.").into());
         fragments.next().await.unwrap_or_else(end_of_stream)
     }
 }

@@ -98,7 +98,7 @@ impl Server {
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
-            make_room(&mut connections);
+            evict_if_full(&mut connections);
             connections.push(self.spawn(stream));
             // Let the connection read its request before a flood of newer ones can displace it.
             tokio::task::yield_now().await;
@@ -130,10 +130,12 @@ impl Drop for Connection {
 
 /// Closes the oldest connection without a session if the limit is reached. Refusing the new one
 /// instead would let another user lock the browser out.
-fn make_room(connections: &mut Vec<Connection>) {
+fn evict_if_full(connections: &mut Vec<Connection>) {
     connections.retain(|connection| !connection.task.is_finished());
     if connections.len() >= CONNECTIONS_MAX {
-        let oldest = connections.iter().position(|connection| !connection.has_session.load(Ordering::Relaxed));
+        let oldest = connections
+            .iter()
+            .position(|connection| !connection.has_session.load(Ordering::Relaxed));
         connections.remove(oldest.unwrap_or(0));
     }
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use coffer_core::service::{
-    CertificateAddress, CertificateGrant, CertificateGrantError, Signal, SignalError, Word,
+    CertificateAddress, CertificateGrant, CertificateGrantError, Keyword, Signal, SignalError,
 };
 use coffer_core::time::format_duration;
 
@@ -143,7 +143,7 @@ fn set(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), Cer
         "ip" => grant.addresses.push(CertificateAddress::parse(value)?),
         "use" => {
             grant.usage =
-                Some(Word::parse_word(value).ok_or_else(|| expected("server, client or both"))?);
+                Some(Keyword::parse_word(value).ok_or_else(|| expected("server, client or both"))?);
         }
         "ttl" => {
             let ns =
@@ -152,9 +152,11 @@ fn set(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), Cer
         }
         "key" => {
             grant.key_type =
-                Word::parse_word(value).ok_or_else(|| expected("p256, p384 or ed25519"))?;
+                Keyword::parse_word(value).ok_or_else(|| expected("p256, p384 or ed25519"))?;
         }
-        "per" => grant.per = Word::parse_word(value).ok_or_else(|| expected("service or task"))?,
+        "per" => {
+            grant.per = Keyword::parse_word(value).ok_or_else(|| expected("service or task"))?
+        }
         "uid" => grant.uid = Some(value.parse().map_err(|_| expected("a number"))?),
         "gid" => grant.gid = Some(value.parse().map_err(|_| expected("a number"))?),
         "mode" => {

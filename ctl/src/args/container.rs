@@ -12,7 +12,7 @@ use super::container_values::{
     NetworkArg, capability, parse_mount, parse_network, parse_port, parse_ulimit,
 };
 use super::parse_label;
-use super::settings::put;
+use super::settings::set_if_some;
 use crate::grant::{self, GrantRequest};
 
 /// The help heading for options that apply to both containers and plain commands.
@@ -198,12 +198,12 @@ pub(crate) struct ChangeContainerArgs {
 
 impl SharedContainerArgs {
     fn apply(self, options: &mut ContainerOptions) {
-        put(&mut options.limits.nano_cpus, self.limit_cpu);
-        put(&mut options.limits.memory_bytes, self.limit_memory);
-        put(&mut options.limits.pids, self.limit_pids);
-        put(&mut options.reserved.nano_cpus, self.reserve_cpu);
-        put(&mut options.reserved.memory_bytes, self.reserve_memory);
-        put(&mut options.oom_score_adj, self.oom_score_adj);
+        set_if_some(&mut options.limits.nano_cpus, self.limit_cpu);
+        set_if_some(&mut options.limits.memory_bytes, self.limit_memory);
+        set_if_some(&mut options.limits.pids, self.limit_pids);
+        set_if_some(&mut options.reserved.nano_cpus, self.reserve_cpu);
+        set_if_some(&mut options.reserved.memory_bytes, self.reserve_memory);
+        set_if_some(&mut options.oom_score_adj, self.oom_score_adj);
         if !self.networks.is_empty() {
             (options.network, options.networks) = Default::default();
             join(options, self.networks);
@@ -213,16 +213,17 @@ impl SharedContainerArgs {
             options.log = LogDriver { name, ..LogDriver::default() };
         }
         options.log.options.extend(self.log_options);
-        put(&mut options.has_tty, self.tty);
-        put(&mut options.is_read_only, self.read_only);
-        put(&mut options.init, self.init.map(Some));
+        set_if_some(&mut options.has_tty, self.tty);
+        set_if_some(&mut options.is_read_only, self.read_only);
+        set_if_some(&mut options.init, self.init.map(Some));
         let privileges = &mut options.privileges;
         let additions = self.cap_add;
         let drops = self.cap_drop;
         // Remove each capability from both lists before adding it to one, so that the latest change
         // wins. Normalize the stored names first, because other clients may spell them differently.
-        let is_changed =
-            |existing: &String| additions.iter().chain(&drops).any(|name| *name == capability(existing));
+        let is_changed = |existing: &String| {
+            additions.iter().chain(&drops).any(|name| *name == capability(existing))
+        };
         privileges.added.retain(|existing| !is_changed(existing));
         privileges.dropped.retain(|existing| !is_changed(existing));
         privileges.added.extend(additions);
@@ -235,7 +236,12 @@ fn join(options: &mut ContainerOptions, networks: Vec<NetworkArg>) {
         match network {
             NetworkArg::Predefined(network) => options.network = network,
             NetworkArg::Named(attachment) => {
-                replace(&mut options.networks, vec![attachment], |attachment| attachment.network.clone(), &[]);
+                replace(
+                    &mut options.networks,
+                    vec![attachment],
+                    |attachment| attachment.network.clone(),
+                    &[],
+                );
             }
         }
     }
@@ -264,7 +270,12 @@ impl ContainerArgs {
     }
 }
 
-fn replace<T, K: PartialEq>(list: &mut Vec<T>, additions: Vec<T>, key: impl Fn(&T) -> K, removals: &[K]) {
+fn replace<T, K: PartialEq>(
+    list: &mut Vec<T>,
+    additions: Vec<T>,
+    key: impl Fn(&T) -> K,
+    removals: &[K],
+) {
     let should_remove = |element: &T| {
         let element_key = key(element);
         removals.contains(&element_key) || additions.iter().any(|added| key(added) == element_key)
@@ -306,10 +317,12 @@ impl ChangeContainerArgs {
                 |port: &Port| (port.protocol, port.target) == (existing.protocol, existing.target);
             self.publish_rm.iter().any(has_same_target)
                 || self.publish_add.iter().any(|port| {
-                    let has_same_host_port = port.published > 0 && port.published == existing.published;
+                    let has_same_host_port =
+                        port.published > 0 && port.published == existing.published;
                     port.protocol == existing.protocol
                         && (has_same_host_port
-                            || (port.target, port.published) == (existing.target, existing.published))
+                            || (port.target, port.published)
+                                == (existing.target, existing.published))
                 })
         };
         options.ports.retain(|existing| !should_remove(existing));
@@ -338,7 +351,8 @@ mod tests {
             source: Source::Volume(Volume { name: name.to_owned(), ..Volume::default() }),
         };
         let port = |text: &str| parse_port(text).unwrap();
-        let texts = |strings: &[&str]| strings.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+        let texts =
+            |strings: &[&str]| strings.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
         let args = ContainerArgs {
             mounts: vec![mount("a", "/a"), mount("b", "/b")],
             ports: vec![port("8080:80"), port("443:80"), port("53:53/udp")],

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::labels::{Labels, LabelsError};
 use coffer_core::service::{
-    Attachment, Mount, Network, NetworkError, Port, Protocol, Source, Ulimit, Volume, Word,
+    Attachment, Keyword, Mount, Network, NetworkError, Port, Protocol, Source, Ulimit, Volume,
 };
 
 use super::amount::parse_bytes;
@@ -157,7 +157,8 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
             return Ok(());
         }
         "volume-nocopy" => {
-            (parsed.volume.skips_copy, parsed.has_volume_options) = (parse_bool(&key, value)?, true);
+            (parsed.volume.skips_copy, parsed.has_volume_options) =
+                (parse_bool(&key, value)?, true);
             return Ok(());
         }
         _ => {}
@@ -170,7 +171,9 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
         "source" | "src" => value.clone_into(&mut parsed.source),
         "target" | "dst" | "destination" => value.clone_into(&mut parsed.target),
         "bind-propagation" => parsed.propagation = Some(value.to_owned()),
-        "tmpfs-size" => parsed.tmpfs = Some((parse_bytes(value).map_err(|_| invalid_value())?, tmpfs.1)),
+        "tmpfs-size" => {
+            parsed.tmpfs = Some((parse_bytes(value).map_err(|_| invalid_value())?, tmpfs.1))
+        }
         "tmpfs-mode" => {
             let mode = u32::from_str_radix(value, 8).ok().or_else(|| parse_mode(value).ok());
             parsed.tmpfs = Some((tmpfs.0, mode.ok_or_else(invalid_value)?));

@@ -80,7 +80,10 @@ mod tests {
             ("protocol=acme,url=https://ca/", Err(ExternalCaError::Protocol(to_string("acme")))),
             ("url=https://ca/", Err(ExternalCaError::NoProtocol)),
             ("protocol=cfssl", Err(ExternalCaError::NoUrl)),
-            ("protocol=cfssl,url=https://ca/,label=a", Err(ExternalCaError::Unknown(to_string("label")))),
+            (
+                "protocol=cfssl,url=https://ca/,label=a",
+                Err(ExternalCaError::Unknown(to_string("label"))),
+            ),
         ] {
             assert_eq!(parse_external(text), expected, "{text:?}");
         }

@@ -311,7 +311,10 @@ pub(super) fn with_default_length(args: &[OsString]) -> Vec<OsString> {
     let is_number = |word: &OsString| word.as_encoded_bytes().iter().all(u8::is_ascii_digit);
     let flags_end = args.iter().take_while(|word| *word != "--").count();
     let add_default = |(index, add_default): (usize, &OsString)| {
-        if index < flags_end && add_default == "--generate" && !args.get(index + 1).is_some_and(is_number) {
+        if index < flags_end
+            && add_default == "--generate"
+            && !args.get(index + 1).is_some_and(is_number)
+        {
             format!("--generate={LENGTH_DEFAULT}").into()
         } else {
             add_default.clone()
@@ -364,17 +367,17 @@ const USAGES: &[(&str, &str)] = &[
 /// Rewrites the `coffer secret` help for `coffer config`. The arguments are otherwise identical.
 pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
     config.mut_subcommands(|mut subcommand| {
-        if let Some(about) = subcommand.get_about().map(reworded) {
+        if let Some(about) = subcommand.get_about().map(reword) {
             subcommand = subcommand.about(about);
         }
-        if let Some(examples) = subcommand.get_after_help().map(reworded) {
+        if let Some(examples) = subcommand.get_after_help().map(reword) {
             subcommand = subcommand.after_help(examples);
         }
         if let Some((_, usage)) = USAGES.iter().find(|(name, _)| *name == subcommand.get_name()) {
             subcommand = subcommand.override_usage(*usage);
         }
         subcommand.mut_args(|mut arg| {
-            if let Some(help) = arg.get_help().map(reworded) {
+            if let Some(help) = arg.get_help().map(reword) {
                 arg = arg.help(help);
             }
             if ["generate", "deleted", "purge"].contains(&arg.get_id().as_str())
@@ -386,7 +389,8 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
                 arg = arg.hide(true);
             }
             let names = arg.get_value_names().and_then(|names| names.first());
-            let has_value_name = |(secret, _): &&(&str, &str)| names.is_some_and(|name| name == secret);
+            let has_value_name =
+                |(secret, _): &&(&str, &str)| names.is_some_and(|name| name == secret);
             match VALUE_NAMES.iter().find(has_value_name) {
                 Some((_, config)) => arg.value_name(*config),
                 None => arg,
@@ -395,7 +399,7 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
     })
 }
 
-fn reworded(text: impl ToString) -> String {
+fn reword(text: impl ToString) -> String {
     let replacements = REPLACEMENTS.iter();
     replacements.fold(text.to_string(), |text, (secrets, configs)| text.replace(secrets, configs))
 }

@@ -169,7 +169,8 @@ impl CreateServiceArgs {
     /// separator without reporting it.
     pub(super) fn detect_command_separator(&mut self, args: &[OsString]) {
         let separator_index = args.len().checked_sub(self.words.len() + 1);
-        self.is_command = separator_index.and_then(|index| args.get(index)).is_some_and(|word| word == "--");
+        self.is_command =
+            separator_index.and_then(|index| args.get(index)).is_some_and(|word| word == "--");
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use clap::Args;
 use coffer_core::service::{
-    Delivery, FailureAction, Follow, Health, Hostname, Order, RestartCondition, SecretUpdate,
-    ServiceSpec, Signal, SpecError, Start, TaskSpec, Workdir,
+    Delivery, FailureAction, Follow, Health, Hostname, LaunchSettings, Order, RestartCondition,
+    SecretUpdate, ServiceSpec, Signal, SpecError, TaskSpec, Workdir,
 };
 
 use super::amount::parse_ratio;
@@ -140,14 +140,14 @@ pub(crate) struct HealthArgs {
 }
 
 /// Overwrites `field` if the flag was passed.
-pub(super) fn put<T>(field: &mut T, flag: Option<T>) {
+pub(super) fn set_if_some<T>(field: &mut T, flag: Option<T>) {
     if let Some(flag) = flag {
         *field = flag;
     }
 }
 
 /// Like `put`, but parses the value first. An empty string resets `field` to `default`.
-fn put_parsed<T, E>(
+fn set_parsed<T, E>(
     field: &mut T,
     flag: Option<String>,
     parse: impl FnOnce(&str) -> Result<T, E>,
@@ -163,40 +163,40 @@ fn put_parsed<T, E>(
 
 impl SettingArgs {
     pub(crate) fn apply(self, spec: &mut ServiceSpec) -> Result<(), SpecError> {
-        put(&mut spec.replicas, self.replicas);
-        put(&mut spec.max_concurrent, self.max_concurrent);
-        put(&mut spec.placement.max_per_node, self.replicas_max_per_node);
-        put(&mut spec.restart.condition, self.restart_condition);
-        put(&mut spec.restart.delay_ns, self.restart_delay);
-        put(&mut spec.restart.attempts_max, self.restart_max_attempts);
-        put(&mut spec.restart.window_ns, self.restart_window);
-        put(&mut spec.update.parallelism, self.update_parallelism);
-        put(&mut spec.update.delay_ns, self.update_delay);
-        put(&mut spec.update.monitor_ns, self.update_monitor);
-        put(&mut spec.update.on_failure, self.update_failure_action);
-        put(&mut spec.update.failures_permille, self.update_max_failure_ratio);
-        put(&mut spec.update.order, self.update_order);
-        put(&mut spec.rollback.parallelism, self.rollback_parallelism);
-        put(&mut spec.rollback.delay_ns, self.rollback_delay);
-        put(&mut spec.rollback.monitor_ns, self.rollback_monitor);
-        put(&mut spec.rollback.on_failure, self.rollback_failure_action);
-        put(&mut spec.rollback.failures_permille, self.rollback_max_failure_ratio);
-        put(&mut spec.rollback.order, self.rollback_order);
+        set_if_some(&mut spec.replicas, self.replicas);
+        set_if_some(&mut spec.max_concurrent, self.max_concurrent);
+        set_if_some(&mut spec.placement.max_per_node, self.replicas_max_per_node);
+        set_if_some(&mut spec.restart.condition, self.restart_condition);
+        set_if_some(&mut spec.restart.delay_ns, self.restart_delay);
+        set_if_some(&mut spec.restart.attempts_max, self.restart_max_attempts);
+        set_if_some(&mut spec.restart.window_ns, self.restart_window);
+        set_if_some(&mut spec.update.parallelism, self.update_parallelism);
+        set_if_some(&mut spec.update.delay_ns, self.update_delay);
+        set_if_some(&mut spec.update.monitor_ns, self.update_monitor);
+        set_if_some(&mut spec.update.on_failure, self.update_failure_action);
+        set_if_some(&mut spec.update.failures_permille, self.update_max_failure_ratio);
+        set_if_some(&mut spec.update.order, self.update_order);
+        set_if_some(&mut spec.rollback.parallelism, self.rollback_parallelism);
+        set_if_some(&mut spec.rollback.delay_ns, self.rollback_delay);
+        set_if_some(&mut spec.rollback.monitor_ns, self.rollback_monitor);
+        set_if_some(&mut spec.rollback.on_failure, self.rollback_failure_action);
+        set_if_some(&mut spec.rollback.failures_permille, self.rollback_max_failure_ratio);
+        set_if_some(&mut spec.rollback.order, self.rollback_order);
         let task = Arc::make_mut(&mut spec.task);
-        put_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
+        set_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
         let parse_hostname = |text: &str| Hostname::parse(text).map(Some);
-        put_parsed(&mut task.hostname, self.hostname, parse_hostname, None)?;
-        put_parsed(&mut task.stop.signal, self.stop_signal, Signal::parse, Signal::TERM)?;
-        put(&mut task.stop.grace_ns, self.stop_grace_period);
+        set_parsed(&mut task.hostname, self.hostname, parse_hostname, None)?;
+        set_parsed(&mut task.stop.signal, self.stop_signal, Signal::parse, Signal::TERM)?;
+        set_if_some(&mut task.stop.grace_ns, self.stop_grace_period);
         if let Some(user) = self.user {
-            task.set_start(Start { user, ..task.start() })?;
+            task.set_start(LaunchSettings { user, ..task.start() })?;
         }
         let mut update = task.follow.update();
         let mut signal = task.follow.signal();
-        put(&mut update, self.secret_update);
-        put_parsed(&mut signal, self.secret_signal, |text| Signal::parse(text).map(Some), None)?;
-        task.follow = Follow::of(update, signal)?;
-        put(&mut task.delivery, self.isolation);
+        set_if_some(&mut update, self.secret_update);
+        set_parsed(&mut signal, self.secret_signal, |text| Signal::parse(text).map(Some), None)?;
+        task.follow = Follow::new(update, signal)?;
+        set_if_some(&mut task.delivery, self.isolation);
         self.health.apply(task);
         Ok(())
     }
@@ -214,16 +214,16 @@ impl HealthArgs {
             image.options.has_no_health_check |= self.no_healthcheck;
             image.options.has_no_health_check &= self.health_cmd.is_none();
         }
-        let no_check = Health::of(Vec::new());
+        let no_check = Health::new(Vec::new());
         let mut health = task.health.clone().unwrap_or_else(|| no_check.clone());
         // Run the command through a shell, as Docker does.
         let test = self.health_cmd.map(|line| vec!["/bin/sh".to_owned(), "-c".to_owned(), line]);
-        put(&mut health.test, test);
-        put(&mut health.interval_ns, self.health_interval);
-        put(&mut health.timeout_ns, self.health_timeout);
-        put(&mut health.retries, self.health_retries);
-        put(&mut health.start_period_ns, self.health_start_period);
-        put(&mut health.start_interval_ns, self.health_start_interval);
+        set_if_some(&mut health.test, test);
+        set_if_some(&mut health.interval_ns, self.health_interval);
+        set_if_some(&mut health.timeout_ns, self.health_timeout);
+        set_if_some(&mut health.retries, self.health_retries);
+        set_if_some(&mut health.start_period_ns, self.health_start_period);
+        set_if_some(&mut health.start_interval_ns, self.health_start_interval);
         task.health = Some(health).filter(|health| *health != no_check);
     }
 }
@@ -238,7 +238,8 @@ mod tests {
     #[test]
     fn documented_defaults_match_default_spec() {
         let command = SettingArgs::augment_args(clap::Command::new("settings"));
-        let default_spec = || ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
+        let default_spec =
+            || ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
         let mut count = 0;
         for flag in command.get_arguments() {
             let help = flag.get_help().map(ToString::to_string).unwrap_or_default();

@@ -29,22 +29,22 @@ const SERVICE_FLAGS: UnsupportedFlags = &[
 #[derive(Clone)]
 struct UnsupportedFlag {
     flag: &'static str,
-    instead: &'static str,
+    hint: &'static str,
 }
 
 impl TypedValueParser for UnsupportedFlag {
     type Value = ();
 
     fn parse_ref(&self, command: &Command, _: Option<&Arg>, _: &OsStr) -> Result<(), clap::Error> {
-        let Self { flag, instead } = self;
-        let text = format!("--{flag} is not supported: {instead}\n");
+        let Self { flag, hint } = self;
+        let text = format!("--{flag} is not supported: {hint}\n");
         Err(clap::Error::raw(ErrorKind::ValueValidation, text).with_cmd(command))
     }
 }
 
 /// Adds the unsupported `docker service` flags, hidden from the help.
 pub(super) fn add_service_flags(service: Command) -> Command {
-    let with_refusals = |command| with_refusals(command, SERVICE_FLAGS);
+    let with_refusals = |command| with_unsupported_flags(command, SERVICE_FLAGS);
     service.mut_subcommand("create", with_refusals).mut_subcommand("update", with_refusals)
 }
 
@@ -52,7 +52,7 @@ pub(super) fn add_service_flags(service: Command) -> Command {
 pub(super) fn add_stack_flags(stack: Command) -> Command {
     const STACK_FLAGS: UnsupportedFlags =
         &[(&["with-registry-auth"], STACK_AUTH), (&["resolve-image"], DIGEST)];
-    stack.mut_subcommand("deploy", |command| with_refusals(command, STACK_FLAGS))
+    stack.mut_subcommand("deploy", |command| with_unsupported_flags(command, STACK_FLAGS))
 }
 
 /// Adds the unsupported `docker swarm` flags.
@@ -75,16 +75,16 @@ pub(super) fn add_cluster_flags(swarm: Command) -> Command {
     ];
     swarm
         .mut_subcommand("init", |init| {
-            [TUNING_FLAGS, NODE_FLAGS, INIT_FLAGS].into_iter().fold(init, with_refusals)
+            [TUNING_FLAGS, NODE_FLAGS, INIT_FLAGS].into_iter().fold(init, with_unsupported_flags)
         })
-        .mut_subcommand("join", |join| with_refusals(join, NODE_FLAGS))
-        .mut_subcommand("update", |update| with_refusals(update, TUNING_FLAGS))
+        .mut_subcommand("join", |join| with_unsupported_flags(join, NODE_FLAGS))
+        .mut_subcommand("update", |update| with_unsupported_flags(update, TUNING_FLAGS))
 }
 
-fn with_refusals(command: Command, unsupported: UnsupportedFlags) -> Command {
-    let flags = unsupported
-        .iter()
-        .flat_map(|(flags, instead)| flags.iter().map(|flag| UnsupportedFlag { flag, instead: instead }));
+fn with_unsupported_flags(command: Command, unsupported: UnsupportedFlags) -> Command {
+    let flags = unsupported.iter().flat_map(|(flags, instead)| {
+        flags.iter().map(|flag| UnsupportedFlag { flag, hint: instead })
+    });
     flags.fold(command, |command, refusal| {
         let arg = Arg::new(refusal.flag).long(refusal.flag).hide(true).action(ArgAction::Append);
         command.arg(arg.num_args(0..=1).default_missing_value("").value_parser(refusal))

@@ -1,15 +1,15 @@
 //! Parsers for flags that accept a fixed set of keywords.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use coffer_core::service::Word;
+use coffer_core::service::Keyword;
 
 /// Returns a parser for the keywords of `T`.
-pub(super) fn word<T: Word + Send + Sync>() -> impl TypedValueParser<Value = T> {
+pub(super) fn word<T: Keyword + Send + Sync>() -> impl TypedValueParser<Value = T> {
     word_with_help(&[])
 }
 
 /// Like `word`, but attaches a description from `help` to each keyword.
-pub(super) fn word_with_help<T: Word + Send + Sync>(
+pub(super) fn word_with_help<T: Keyword + Send + Sync>(
     help: &'static [&'static str],
 ) -> impl TypedValueParser<Value = T> {
     let to_value = |(index, (_, word)): (usize, &'static (T, &'static str))| {

@@ -107,7 +107,8 @@ impl Client {
         add: &[SubjectName],
         remove: &[SubjectName],
     ) -> Result<(), CallError> {
-        let [add, remove] = [add, remove].map(|members| members.iter().map(ToString::to_string).collect());
+        let [add, remove] =
+            [add, remove].map(|members| members.iter().map(ToString::to_string).collect());
         let request = v1::UpdateGroupRequest { name: name.to_string(), add, remove };
         self.request(self.access().update_group(request)).await.map(drop)
     }

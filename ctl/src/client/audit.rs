@@ -7,7 +7,7 @@ use super::streams::ResponseStream;
 use super::{CallError, Client};
 use crate::limits::VERIFY_DEADLINE;
 
-pub(crate) use v1::audit_answer::Answer;
+pub(crate) use v1::audit_response::Part;
 pub(crate) use v1::{AuditCursor, AuditQuery, AuditRecord, VerifiedLog};
 
 impl Client {
@@ -15,12 +15,12 @@ impl Client {
     pub(crate) async fn audit(
         &self,
         query: AuditQuery,
-    ) -> Result<ResponseStream<v1::AuditAnswer, Option<Answer>>, CallError> {
+    ) -> Result<ResponseStream<v1::AuditResponse, Option<Part>>, CallError> {
         let mut audit = AuditClient::new(self.channel.clone());
         let follow = query.follow;
         let stream = self.request_within(VERIFY_DEADLINE, audit.query(query)).await?;
         // Use a long timeout, because a search may scan the whole log before it finds a match.
-        Ok(ResponseStream::new(&self.host, stream, follow, |message| Ok(message.answer))
+        Ok(ResponseStream::new(&self.host, stream, follow, |message| Ok(message.part))
             .with_min_timeout(VERIFY_DEADLINE))
     }
 

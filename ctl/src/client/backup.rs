@@ -16,7 +16,7 @@ use super::{BackupHeader, CallError, Client, ResponseStream, invalid_response};
 use crate::args::UpdateClusterArgs;
 use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped};
-use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES, KEY_DERIVATION_DEADLINE};
+use crate::limits::{BACKUP_CHUNK_BYTES, BACKUP_DEADLINE, KEY_DERIVATION_DEADLINE};
 
 /// The credential that decrypts a backup: an age identity (private key) or a passphrase. Only one
 /// of the two is set.
@@ -63,7 +63,7 @@ impl Wipe for v1::BackupPiece {
 struct FileChunks {
     first: Option<v1::BackupPiece>,
     file: Box<dyn Read + Send + Sync>,
-    failed: SharedReadError,
+    read_error: SharedReadError,
 }
 
 type SharedReadError = Arc<Mutex<Option<io::Error>>>;
@@ -76,12 +76,12 @@ impl Iterator for FileChunks {
             return Some(Wiped(first));
         }
         let mut data = Vec::new();
-        let max_bytes = u64::try_from(BACKUP_PIECE_BYTES).unwrap_or(u64::MAX);
+        let max_bytes = u64::try_from(BACKUP_CHUNK_BYTES).unwrap_or(u64::MAX);
         match self.file.by_ref().take(max_bytes).read_to_end(&mut data) {
             Ok(0) => None,
             Ok(_) => Some(Wiped(v1::BackupPiece { data, ..v1::BackupPiece::default() })),
             Err(error) => {
-                *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                *self.read_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                 None
             }
         }
@@ -126,7 +126,8 @@ impl Client {
             Request::new(request),
         );
         let mut responses = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
-        let first = responses.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
+        let first =
+            responses.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
         if has_passphrase {
             responses = responses.with_min_timeout(KEY_DERIVATION_DEADLINE);
         }
@@ -196,12 +197,11 @@ impl Client {
             ..options
         };
         let read_error = SharedReadError::default();
-        let chunks = FileChunks { first: Some(first), file, failed: Arc::clone(&read_error) };
+        let chunks = FileChunks { first: Some(first), file, read_error: Arc::clone(&read_error) };
         let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{method}"))
             .expect("the method path is valid");
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        let future =
-            client::client_streaming(&mut grpc, path, Request::new(stream::iter(chunks)));
+        let future = client::client_streaming(&mut grpc, path, Request::new(stream::iter(chunks)));
         let response = self.request_within(BACKUP_DEADLINE, future).await;
         let read_error = read_error.lock().unwrap_or_else(PoisonError::into_inner).take();
         read_error.map_or_else(|| Ok(response?), |error| Err(SendError::Read(error)))

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use tonic::Status;
 use tonic::transport::{Endpoint, Uri};
 
-use super::{CallError, Stream, broken, dial};
+use super::{CallError, Stream, dial, transport_error};
 use crate::context::{Context, LOCAL};
 use crate::host::Host;
 use crate::{clock, random, session};
@@ -66,7 +66,7 @@ impl Environment for ConsoleEnvironment {
                 tower::service_fn(move |_: Uri| environment.clone().reuse_or_dial(first.take()));
             let endpoint = Endpoint::from_static("http://coffer.sock");
             let channel = endpoint.connect_with_connector(connector).await;
-            channel.map_err(|error| status(&broken(&self.host, &error)))
+            channel.map_err(|error| status(&transport_error(&self.host, &error)))
         })
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct LoginClient<'a> {
 
 /// A response and the manager that sent it.
 pub(crate) struct ManagerResponse<T> {
-    pub(crate) answer: T,
+    pub(crate) body: T,
     pub(crate) addr: String,
     /// The API root certificate, in PEM format.
     pub(crate) root: String,
@@ -38,14 +38,16 @@ impl LoginClient<'_> {
         &self,
         provider: Option<String>,
     ) -> Result<ManagerResponse<v1::ChallengeResponse>, CallError> {
-        let ManagerResponse { answer: client, addr, root } =
+        let ManagerResponse { body: client, addr, root } =
             self.connect(&self.context.addrs).await?;
         let request = v1::ChallengeRequest { provider };
         let response = client
-            .request(async { client.access().challenge(request).await.map_err(refusal) })
+            .request(async {
+                client.access().challenge(request).await.map_err(to_permission_denied)
+            })
             .await?;
         non_empty(response.cluster_id.clone(), "the cluster's ID")?;
-        Ok(ManagerResponse { answer: response, addr, root })
+        Ok(ManagerResponse { body: response, addr, root })
     }
 
     /// Registers the session key with a manager. If the login answers a challenge, `challenger` is
@@ -57,10 +59,11 @@ impl LoginClient<'_> {
         request: LoginRequest,
     ) -> Result<ManagerResponse<LoginResponse>, CallError> {
         let addrs = challenger.map_or_else(|| self.context.addrs.clone(), |addr| vec![addr]);
-        let ManagerResponse { answer: client, addr, root } = self.connect(&addrs).await?;
-        let response =
-            client.request(async { client.access().login(request).await.map_err(refusal) }).await?;
-        Ok(ManagerResponse { answer: response, addr, root })
+        let ManagerResponse { body: client, addr, root } = self.connect(&addrs).await?;
+        let response = client
+            .request(async { client.access().login(request).await.map_err(to_permission_denied) })
+            .await?;
+        Ok(ManagerResponse { body: response, addr, root })
     }
 
     async fn connect(&self, addrs: &[String]) -> Result<ManagerResponse<Client>, CallError> {
@@ -69,7 +72,7 @@ impl LoginClient<'_> {
         let remote::ManagerConnection { stream, addr, root } =
             connection.map_err(|error| unreachable_managers(&host, error))?;
         Ok(ManagerResponse {
-            answer: Client::from_stream(&host, Box::new(stream)).await?,
+            body: Client::from_stream(&host, Box::new(stream)).await?,
             addr,
             root,
         })
@@ -92,7 +95,7 @@ impl Client {
 
 /// Converts `Unauthenticated` to `PermissionDenied`. Otherwise a rejected login would be reported
 /// as an expired session, and the user would not see the manager's message.
-fn refusal(status: Status) -> Status {
+fn to_permission_denied(status: Status) -> Status {
     match status.code() {
         Code::Unauthenticated => Status::permission_denied(status.message()),
         _ => status,

@@ -44,7 +44,7 @@ impl Client {
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {
         let request = v1::InitRequest { force_new_cluster: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
-        Ok(super::initialized(
+        Ok(super::validate_init(
             self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?,
             false,
         )?

@@ -22,7 +22,10 @@ pub(crate) struct ReadSecret {
 impl Client {
     /// Reads secrets from the start of `references`, where each entry is `NAME` or `NAME@VERSION`.
     /// Returns as many values as fit in one response, and always at least one.
-    pub(crate) async fn read_batch(&self, references: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+    pub(crate) async fn read_batch(
+        &self,
+        references: &[String],
+    ) -> Result<Vec<ReadSecret>, CallError> {
         let to_request = |text: &String| {
             let (reference, version) = grant::split_version(text).unwrap_or((text, ""));
             v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
@@ -36,7 +39,10 @@ impl Client {
         };
         let received: Vec<_> = response.values.into_iter().map(into_wiped).collect();
         if !(1..=requested).contains(&received.len()) {
-            return Err(invalid_response(format!("got {} values for {requested} secrets", received.len())));
+            return Err(invalid_response(format!(
+                "got {} values for {requested} secrets",
+                received.len()
+            )));
         }
         let secrets = received.into_iter().map(|(name, version_index, is_object, value)| {
             let name =
@@ -47,7 +53,10 @@ impl Client {
     }
 
     /// Reads all of `references`, in as many calls as necessary.
-    pub(crate) async fn read_all(&self, references: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+    pub(crate) async fn read_all(
+        &self,
+        references: &[String],
+    ) -> Result<Vec<ReadSecret>, CallError> {
         let mut values = Vec::new();
         while let Some(rest) = references.get(values.len()..).filter(|rest| !rest.is_empty()) {
             values.extend(self.read_batch(rest).await?);

@@ -91,23 +91,24 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
         .map_err(io::Error::other)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
-    let tcp = within(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await?;
+    let tcp = with_timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await?;
     tcp.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER)?;
     let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid hostname");
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
-    let stream = within(HANDSHAKE_TIMEOUT, handshake).await?;
+    let stream = with_timeout(HANDSHAKE_TIMEOUT, handshake).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let root = verifier.root_among(certificates).expect("the handshake verified the root");
     Ok(ManagerConnection { stream, addr, root })
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     time_limit: Duration,
     future: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    let timed_out = || io::Error::other(format!("no response within {} seconds", time_limit.as_secs()));
+    let timed_out =
+        || io::Error::other(format!("no response within {} seconds", time_limit.as_secs()));
     timeout(time_limit, future).await.map_err(|_| timed_out())?
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct RootRotationOptions {
     pub(crate) certificate: String,
     pub(crate) key: Option<Plaintext>,
     pub(crate) lifetime_secs: Option<u64>,
-    pub(crate) is_for_all: bool,
+    pub(crate) waits_for_all: bool,
     pub(crate) is_compromised: bool,
     /// URLs of the external CAs that sign with the new root.
     pub(crate) external: Vec<String>,
@@ -44,14 +44,13 @@ impl Client {
             certificate: options.certificate,
             key: options.key.map(|key| key.danger_into_bytes()).unwrap_or_default(),
             lifetime_secs: options.lifetime_secs,
-            for_all: options.is_for_all,
+            for_all: options.waits_for_all,
             compromised: options.is_compromised,
             external: options.external,
         });
         let path = PathAndQuery::from_static("/coffer.v1.Roots/Rotate");
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        let call =
-            client::unary::<v1::RotateRootResponse>(&mut grpc, path, Request::new(request));
+        let call = client::unary::<v1::RotateRootResponse>(&mut grpc, path, Request::new(request));
         Ok(self.request_within(crate::limits::ROLE_CHANGE_DEADLINE, call).await?.demoted)
     }
 
@@ -62,12 +61,12 @@ impl Client {
 
     /// Sets the external CAs that sign certificates with the current root. If the list is empty,
     /// the managers sign certificates themselves.
-    pub(crate) async fn sign_by(&self, external: Vec<String>) -> Result<(), CallError> {
+    pub(crate) async fn set_external_cas(&self, external: Vec<String>) -> Result<(), CallError> {
         self.request(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
     }
 
     pub(crate) async fn root_status(&self) -> Result<RootStatusResponse, CallError> {
-        status(self.request(self.roots().status(v1::RootStatusRequest {})).await?)
+        validate_status(self.request(self.roots().status(v1::RootStatusRequest {})).await?)
     }
 
     /// Streams changes to the root CA's status, starting with the current status.
@@ -75,11 +74,11 @@ impl Client {
         &self,
     ) -> Result<ResponseStream<RootStatusResponse, RootStatusResponse>, CallError> {
         let stream = self.request(self.roots().watch(v1::RootStatusRequest {})).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, status))
+        Ok(ResponseStream::new(&self.host, stream, true, validate_status))
     }
 }
 
-fn status(status: RootStatusResponse) -> Result<RootStatusResponse, CallError> {
+fn validate_status(status: RootStatusResponse) -> Result<RootStatusResponse, CallError> {
     require(&status.certificate, "the root certificate")?;
     require(&status.bundle, "the root bundle")?;
     Ok(status)

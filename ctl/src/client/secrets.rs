@@ -79,14 +79,14 @@ pub(crate) struct MetadataChange {
     pub(crate) version_limit: Option<NonZeroU32>,
 }
 
-fn value(value: v1::Value) -> Result<v1::Value, CallError> {
+fn validate_value(value: v1::Secret) -> Result<v1::Secret, CallError> {
     require(&value.id, "an object's ID")?;
     require(&value.spec().name, "an object's name")?;
-    Ok(v1::Value { holders: merged(value.holders), ..value })
+    Ok(v1::Secret { holders: merge_holders(value.holders), ..value })
 }
 
 /// Merges holders that have the same version and service, adding up their counts.
-fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
+fn merge_holders(mut holders: Vec<Holder>) -> Vec<Holder> {
     holders.sort_by(|a, b| (a.version, &a.service).cmp(&(b.version, &b.service)));
     holders.dedup_by(|next, previous| {
         let is_same = (next.version, &next.service) == (previous.version, &previous.service);
@@ -189,7 +189,7 @@ impl Client {
         &self,
         class: Class,
         filters: Vec<(String, String)>,
-    ) -> Result<Vec<v1::Value>, CallError> {
+    ) -> Result<Vec<v1::Secret>, CallError> {
         let to_filter = |(key, value)| v1::Filter { key, value };
         let filters: Vec<_> = filters.into_iter().map(to_filter).collect();
         let fetch_page = async |after| {
@@ -198,18 +198,18 @@ impl Client {
             let page: v1::ListSecretsResponse = self.call(class, "List", request).await?;
             Ok((page.values, page.next))
         };
-        all_pages(&format!("{class}s"), fetch_page).await?.into_iter().map(value).collect()
+        all_pages(&format!("{class}s"), fetch_page).await?.into_iter().map(validate_value).collect()
     }
 
     pub(crate) async fn inspect_secret(
         &self,
         class: Class,
         reference: &str,
-    ) -> Result<v1::Value, CallError> {
+    ) -> Result<v1::Secret, CallError> {
         let request = v1::InspectSecretRequest { reference: reference.to_owned() };
         let response: v1::InspectSecretResponse = self.call(class, "Inspect", request).await?;
         let missing_error = || invalid_response(format!("the {class} is missing"));
-        value(response.value.ok_or_else(missing_error)?)
+        validate_value(response.value.ok_or_else(missing_error)?)
     }
 
     pub(crate) async fn remove_secret(
@@ -296,7 +296,12 @@ impl Client {
     }
 
     /// Sends a request that contains values, after checking its size.
-    async fn send<M, R>(&self, class: Class, method: &str, request: Wiped<M>) -> Result<R, CallError>
+    async fn send<M, R>(
+        &self,
+        class: Class,
+        method: &str,
+        request: Wiped<M>,
+    ) -> Result<R, CallError>
     where
         M: Message + Wipe + 'static,
         R: Decode,

@@ -44,7 +44,7 @@ impl TaskExt for Task {
     }
 }
 
-fn task(task: Task) -> Result<Task, CallError> {
+fn validate_task(task: Task) -> Result<Task, CallError> {
     require(&task.id, "a task's ID")?;
     let is_unknown = |number: &i32| TaskState::from_number(*number).is_none();
     match [task.state, task.desired_state].into_iter().find(is_unknown) {
@@ -107,7 +107,7 @@ impl Client {
         let request = v1::InspectServiceRequest { reference: id.to_owned() };
         let stream = self.request(self.services().watch(request)).await?;
         Ok(ResponseStream::new(&self.host, stream, true, |message: v1::ServiceAndTasks| {
-            let tasks = message.tasks.into_iter().map(task).collect::<Result<_, _>>()?;
+            let tasks = message.tasks.into_iter().map(validate_task).collect::<Result<_, _>>()?;
             let wire = message.service.ok_or_else(|| invalid_response("the service is missing"))?;
             Ok((service(wire)?, tasks))
         }))
@@ -126,7 +126,7 @@ impl Client {
     async fn tasks_of(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
         let request = v1::ListTasksRequest { reference, node };
         let response = self.request(self.services().tasks(request)).await?;
-        response.tasks.into_iter().map(task).collect()
+        response.tasks.into_iter().map(validate_task).collect()
     }
 
     /// Updates a service's spec. Fails if the service has changed since `service` was fetched.

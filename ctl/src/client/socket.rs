@@ -16,7 +16,9 @@ pub(crate) async fn connect(path: &Path) -> io::Result<UnixStream> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match UnixStream::connect(path).await {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline => {
+            Err(error)
+                if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline =>
+            {
                 sleep(RETRY_DELAY).await;
             }
             result => return result,

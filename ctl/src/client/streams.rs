@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::metadata::MetadataMap;
 
-use super::{CallError, Client, translate};
+use super::{CallError, Client, call_error_from_status};
 use crate::host::Host;
 use crate::limits::CALL_DEADLINE;
 
@@ -27,7 +27,7 @@ pub(crate) struct ResponseStream<W, T> {
     host: Host,
     stream: Streaming<W>,
     time_limit: Duration,
-    read: fn(W) -> Result<T, CallError>,
+    convert: fn(W) -> Result<T, CallError>,
 }
 
 impl<W, T> ResponseStream<W, T> {
@@ -39,7 +39,7 @@ impl<W, T> ResponseStream<W, T> {
     ) -> Self {
         // Disable the timeout when following, because the next message may take arbitrarily long.
         let time_limit = if follow { Duration::MAX } else { CALL_DEADLINE };
-        Self { host: host.clone(), stream, time_limit, read: convert }
+        Self { host: host.clone(), stream, time_limit, convert }
     }
 
     /// Raises the per-message timeout to at least `time_limit`.
@@ -50,8 +50,8 @@ impl<W, T> ResponseStream<W, T> {
     /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<T>, CallError> {
         match timeout(self.time_limit, self.stream.message()).await {
-            Ok(Ok(message)) => message.map(self.read).transpose(),
-            Ok(Err(status)) => Err(translate(&self.host, &status)),
+            Ok(Ok(message)) => message.map(self.convert).transpose(),
+            Ok(Err(status)) => Err(call_error_from_status(&self.host, &status)),
             Err(_) => {
                 Err(CallError::TimedOut { host: self.host.clone(), time_limit: self.time_limit })
             }
@@ -82,7 +82,7 @@ impl Client {
             })
         };
         let (stream, forgotten_until) = self.request(call).await?;
-        let stream = ResponseStream::new(&self.host, stream, true, event);
+        let stream = ResponseStream::new(&self.host, stream, true, validate_event);
         Ok(Events { stream, forgotten_until })
     }
 }
@@ -93,7 +93,7 @@ fn forgotten_until(metadata: &MetadataMap) -> i64 {
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-fn event(event: Event) -> Result<Event, CallError> {
+fn validate_event(event: Event) -> Result<Event, CallError> {
     super::require(&event.kind, "an event's kind")?;
     super::require(&event.action, "an event's action")?;
     Ok(event)

@@ -51,7 +51,8 @@ impl Client {
         source: String,
         target: String,
     ) -> Result<v1::TransferPlan, CallError> {
-        let request = v1::PlanTransferRequest { source, target, is_move: transfer == Transfer::Move };
+        let request =
+            v1::PlanTransferRequest { source, target, is_move: transfer == Transfer::Move };
         self.call(Class::Secret, "PlanTransfer", request).await
     }
 

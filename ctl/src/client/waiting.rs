@@ -20,8 +20,8 @@ const NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for the cluster status before concluding that the daemon itself is slow.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-const FOR_DAEMON: &str = "waiting for the daemon to respond";
-const FOR_MANAGERS: &str = "waiting for the managers to elect a leader";
+const WAITING_FOR_DAEMON: &str = "waiting for the daemon to respond";
+const WAITING_FOR_LEADER: &str = "waiting for the managers to elect a leader";
 const STALE_ADVICE: &str = "use --stale to read this manager's local copy";
 
 /// Awaits `call` while running `notify` concurrently.
@@ -40,7 +40,7 @@ pub(super) async fn response<C: Future + Unpin>(
 pub(super) async fn warn_slow_connect() {
     sleep(NOTICE_DELAY).await;
     if io::stderr().is_terminal() {
-        out::error_line(FOR_DAEMON);
+        out::error_line(WAITING_FOR_DAEMON);
     }
 }
 
@@ -60,7 +60,7 @@ impl Client {
             // The status call can be slow too, because a manager waits for a leader before
             // reporting that there is none.
             Err(_) => {
-                out::error_line(FOR_DAEMON);
+                out::error_line(WAITING_FOR_DAEMON);
                 if !lacks_leader(status.await) {
                     return;
                 }
@@ -68,11 +68,11 @@ impl Client {
             }
         };
         if lacks_leader && self.host.offers_stale() {
-            out::error_line(format_args!("{FOR_MANAGERS}; {STALE_ADVICE}"));
+            out::error_line(format_args!("{WAITING_FOR_LEADER}; {STALE_ADVICE}"));
         } else if lacks_leader {
-            out::error_line(FOR_MANAGERS);
+            out::error_line(WAITING_FOR_LEADER);
         } else if io::stderr().is_terminal() {
-            out::error_line(FOR_DAEMON);
+            out::error_line(WAITING_FOR_DAEMON);
         }
     }
 

@@ -202,7 +202,8 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
         ..IdentityChange::default()
     };
     let outcome =
-        for_each::print_done(names, async |name| client.update_identity(change(name)).await).await;
+        for_each::run_and_print(names, async |name| client.update_identity(change(name)).await)
+            .await;
     if suspended {
         rotation_advice(&client, names).await.iter().try_for_each(out::progress)?;
     }
@@ -212,7 +213,8 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let advice = rotation_advice(&client, names).await;
-    let outcome = for_each::print_done(names, async |name| client.remove_subject(name).await).await;
+    let outcome =
+        for_each::run_and_print(names, async |name| client.remove_subject(name).await).await;
     advice.iter().try_for_each(out::progress)?;
     outcome
 }
@@ -224,7 +226,7 @@ async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     for subject in subjects {
         let reach = client.reach(subject).await.unwrap_or_default();
-        let lines: String = reach.iter().filter_map(effects::to_rotate).collect();
+        let lines: String = reach.iter().filter_map(effects::rotation_line).collect();
         advice.extend((!lines.is_empty()).then(|| {
             format!("{subject} had access to these secrets; consider rotating them:{lines}")
         }));
@@ -254,8 +256,11 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     out::line(&group)?;
     // Warn if the group has no bindings. A mistyped group name silently creates a new group, and
     // this helps the user notice.
-    let is_unbound = |subject: &client::Subject| subject.name == group.as_str() && subject.bindings.is_empty();
-    if !add.is_empty() && client.subjects().await.is_ok_and(|subjects| subjects.iter().any(is_unbound)) {
+    let is_unbound =
+        |subject: &client::Subject| subject.name == group.as_str() && subject.bindings.is_empty();
+    if !add.is_empty()
+        && client.subjects().await.is_ok_and(|subjects| subjects.iter().any(is_unbound))
+    {
         out::line(format_args!(
             "This group has no roles yet. To grant one, run: coffer access grant {group} ROLE 'PREFIX-*'"
         ))?;

@@ -96,7 +96,9 @@ pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
     if let Some(failed) = listeners().find(|listener| !listener.problem.is_empty()) {
         return Err(ClusterError::ApiPortFailed(failed.problem.clone()).into());
     }
-    if listeners().any(|listener| !listener.addr.is_empty() || listener.consul_url.starts_with("https:")) {
+    if listeners()
+        .any(|listener| !listener.addr.is_empty() || listener.consul_url.starts_with("https:"))
+    {
         out::progress(
             "\nTo get the CA that HTTPS clients must trust, run: coffer cluster api --ca",
         )?;

@@ -14,7 +14,7 @@ use coffer_core::limits::PAGE_DEFAULT;
 
 use crate::args::{AuditArgs, AuditCommand, QueryArgs};
 use crate::client::Client;
-use crate::client::audit::{Answer, AuditCursor, AuditQuery};
+use crate::client::audit::{AuditCursor, AuditQuery, Part};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::lines::LineFormat;
@@ -50,7 +50,7 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
         }
     };
     let format = LineFormat::parse(args.format.as_deref())?;
-    out::while_read(show(
+    out::until_stdout_closes(show(
         host,
         query(&args, logs, node)?,
         &format,
@@ -90,8 +90,14 @@ async fn reads(
     if records || args.lines.is_some() || args.follow || args.cursor_file.is_some() {
         let format = LineFormat::parse(args.format.as_deref())?;
         let limit = args.lines.filter(|_| !args.follow);
-        return out::while_read(show(host, query, &format, args.cursor_file.as_deref(), limit))
-            .await;
+        return out::until_stdout_closes(show(
+            host,
+            query,
+            &format,
+            args.cursor_file.as_deref(),
+            limit,
+        ))
+        .await;
     }
     readers::summarize(host, query, args.format.as_deref()).await
 }
@@ -100,7 +106,8 @@ async fn reads(
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let logs = if args.changes { &["changes"] } else { logs };
     let now = clock::now_ns();
-    let [since, until] = [args.since, args.until].map(|moment| moment.map(|moment| moment.resolve(now)));
+    let [since, until] =
+        [args.since, args.until].map(|moment| moment.map(|moment| moment.resolve(now)));
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(AuditError::Reversed);
     }
@@ -146,7 +153,7 @@ async fn show(
     let mut count = 0;
     while let Some(message) = stream.next().await? {
         match message {
-            Some(Answer::Record(record)) => {
+            Some(Part::Record(record)) => {
                 if *format == LineFormat::Plain {
                     record::row(Page::for_stdout(), &record).print()?;
                 } else {
@@ -154,12 +161,12 @@ async fn show(
                 }
                 count += 1;
             }
-            Some(Answer::Notice(text)) => out::error_line(out::printable(&text)),
-            Some(Answer::Missing(text)) => {
+            Some(Part::Notice(text)) => out::error_line(out::printable(&text)),
+            Some(Part::Missing(text)) => {
                 out::error_line(out::printable(&text));
                 outcome = Err(Failure::silent(1));
             }
-            Some(Answer::Cursor(cursor)) => {
+            Some(Part::Cursor(cursor)) => {
                 cursor_file.map_or(Ok(()), |path| store_cursor(path, cursor))?;
             }
             None => {}

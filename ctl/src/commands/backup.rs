@@ -87,9 +87,9 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
     let text = if args.format.is_json() {
-        document(&header).trim_end().to_owned()
+        header_json(&header).trim_end().to_owned()
     } else {
-        format!("{}Written     {length} bytes to {name}", lines(&header))
+        format!("{}Written     {length} bytes to {name}", header_text(&header))
     };
     if is_stdout {
         out::error_line(text);
@@ -109,14 +109,14 @@ async fn inspect(
         Some("json") => true,
         Some(other) => return Err(BackupError::Format(other.to_owned()).into()),
     };
-    let key = key::key(key, path)?;
+    let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     let start = io::Read::take(file, BACKUP_START_BYTES);
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
     let result = client.inspect_backup(key, start).await;
     let header = result.map_err(|error| failure(path, error))?;
-    Ok(out::text(if is_json { document(&header) } else { lines(&header) })?)
+    Ok(out::text(if is_json { header_json(&header) } else { header_text(&header) })?)
 }
 
 async fn verify(
@@ -125,16 +125,16 @@ async fn verify(
     format: JsonArgs,
     path: &Path,
 ) -> Result<(), Failure> {
-    let key = key::key(key, path)?;
+    let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
     let result = client.verify_backup(key, file).await;
     let (header, values) = result.map_err(|error| failure(path, error))?;
     if format.is_json() {
-        return Ok(out::text(document(&header))?);
+        return Ok(out::text(header_json(&header))?);
     }
-    let text = format!("{}Verified    intact; {values} values decrypted", lines(&header));
+    let text = format!("{}Verified    intact; {values} values decrypted", header_text(&header));
     Ok(out::line(text)?)
 }
 
@@ -144,7 +144,7 @@ async fn restore(
     advertise_addr: String,
     path: &Path,
 ) -> Result<(), Failure> {
-    let key = key::key(key, path)?;
+    let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
@@ -161,7 +161,11 @@ async fn restore(
         .await?;
         lock::wait_for_disks(&client, false).await?;
     }
-    if client.subjects().await.is_ok_and(|subjects| subjects.iter().any(|subject| !subject.is_group)) {
+    if client
+        .subjects()
+        .await
+        .is_ok_and(|subjects| subjects.iter().any(|subject| !subject.is_group))
+    {
         out::line(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
@@ -175,7 +179,7 @@ async fn restore_secrets(
     only: Vec<String>,
     path: &Path,
 ) -> Result<(), Failure> {
-    let key = key::key(key, path)?;
+    let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
@@ -203,12 +207,12 @@ fn restored_text(restored: &RestoreResult) -> String {
     format!(
         "Swarm restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer cluster leave --force         (on each node)\n    coffer cluster join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
         restored.node_id,
-        lines(&restored.header),
+        header_text(&restored.header),
         restored.recovery_epoch,
     )
 }
 
-fn lines(header: &BackupHeader) -> String {
+fn header_text(header: &BackupHeader) -> String {
     format!(
         "Cluster     {}\nTaken       {} from manager {}\nIndex       {}, recovery epoch {}\n\
          Holds       {}\n",
@@ -221,7 +225,7 @@ fn lines(header: &BackupHeader) -> String {
     )
 }
 
-fn document(header: &BackupHeader) -> String {
+fn header_json(header: &BackupHeader) -> String {
     let object = json!({
         "ClusterID": header.cluster_id, "NodeID": header.node_id,
         "RecoveryEpoch": header.recovery_epoch, "Index": header.index,
@@ -232,17 +236,17 @@ fn document(header: &BackupHeader) -> String {
 }
 
 fn open(path: &Path) -> Result<File, BackupError> {
-    key::open(path).map_err(|error| unreadable(path, &error))
+    key::open(path).map_err(|error| read_error(path, &error))
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> BackupError {
+fn read_error(path: &Path, error: &io::Error) -> BackupError {
     BackupError::Read { file: path.display().to_string(), reason: os_error(error) }
 }
 
 fn failure(path: &Path, error: SendError) -> Failure {
     match error {
         SendError::Call(error) => error.into(),
-        SendError::Read(error) => unreadable(path, &error).into(),
+        SendError::Read(error) => read_error(path, &error).into(),
     }
 }
 
@@ -279,7 +283,7 @@ mod tests {
     #[test]
     fn header_renders_as_four_lines() {
         assert_eq!(
-            lines(&header()),
+            header_text(&header()),
             "Cluster     C\nTaken       1970-01-01T00:00:01.5Z from manager N\n\
              Index       7, recovery epoch 1\nHolds       3 secrets, 2 configs, 1 service, 5 nodes\n"
         );

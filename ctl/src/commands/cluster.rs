@@ -67,11 +67,12 @@ pub(crate) async fn init(
 ) -> Result<(), Failure> {
     let rotation = root::external_root(&external_cas)?;
     let client = Client::connect(host).await?;
-    let (mut response, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
+    let (mut response, unlock_key) =
+        client.init(advertise_addr, autolock, volumes, settings).await?;
     if let Some(new_root) = rotation {
         // Switch to the external CA. The cluster had to be created with its own root first, because
         // only a node in a cluster can contact the external CA.
-        if let Err(error) = root::change_to(&client, new_root).await {
+        if let Err(error) = root::rotate_and_wait(&client, new_root).await {
             out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
             // Print the unlock key despite the error, because the cluster was created and its disk is
             // already locked.
@@ -105,7 +106,7 @@ pub(crate) async fn force_new_cluster(
     if status.locked {
         // Unlock this manager first, because its data cannot be read while it is locked. Unlocking
         // works without the other managers.
-        lock::open(&client).await?;
+        lock::read_key_and_unlock(&client).await?;
         status = client.status().await?;
     }
     out::progress("Contacting the other managers...")?;
@@ -177,7 +178,7 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         .ok_or(ClusterError::Availability(args.availability))?;
     let token = match args.token.as_str() {
         "" => return Err(ClusterError::NoToken.into()),
-        "-" => typed_token()?,
+        "-" => read_token()?,
         token => token.to_owned(),
     };
     let client = Client::connect(host).await?;
@@ -193,9 +194,12 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
     ))?)
 }
 
-fn typed_token() -> Result<String, Failure> {
+fn read_token() -> Result<String, Failure> {
     let mut token = String::new();
-    std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut token).map_err(Failure::of_input)?;
+    std::io::stdin()
+        .take(TOKEN_BYTES_MAX)
+        .read_to_string(&mut token)
+        .map_err(Failure::from_stdin_error)?;
     if u64::try_from(token.len()).is_ok_and(|length| length == TOKEN_BYTES_MAX) {
         return Err(ClusterError::LongToken.into());
     }
@@ -266,7 +270,7 @@ pub(crate) async fn update(
         client.update_cluster(&args, true).await?;
     }
     if is_external {
-        root::sign_by(&client, &args.external_ca).await?;
+        root::set_external_cas(&client, &args.external_ca).await?;
     }
     if args.has_backup_settings() {
         client.schedule_backups(&args, false).await?;

@@ -68,7 +68,8 @@ async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Fai
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
     let client = Client::connect(&host.reading(consistency)).await?;
     let list_names = async |class| {
-        let secrets = client.list_secrets(class, vec![("name".to_owned(), prefix.to_owned())]).await?;
+        let secrets =
+            client.list_secrets(class, vec![("name".to_owned(), prefix.to_owned())]).await?;
         Ok(secrets.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
     };
     match kind {

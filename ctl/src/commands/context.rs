@@ -93,9 +93,8 @@ async fn env(selection: &HostSelection) -> Result<(), Failure> {
     };
     let addr = context.addrs.first().map_or("", String::as_str);
     let [docker, vault] = ["tcp", "https"].map(|scheme| quoted(&format!("{scheme}://{addr}")));
-    let dir = session::folder(&context.name)?;
-    let [ca, dir] =
-        [dir.join(session::CA), dir].map(|path| quoted(&path.to_string_lossy()));
+    let dir = session::directory(&context.name)?;
+    let [ca, dir] = [dir.join(session::CA), dir].map(|path| quoted(&path.to_string_lossy()));
     out::line(format_args!(
         "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={dir}\n{UNSET_BAO}"
     ))?;

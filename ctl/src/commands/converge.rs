@@ -54,7 +54,8 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             return if quiet { Ok(()) } else { Ok(out::line("job complete")?) };
         }
         converged_at = progress.is_complete.then(|| converged_at.unwrap_or_else(Instant::now));
-        let stable_at = converged_at.and_then(|converged_at| converged_at.checked_add(monitor_period(&service)));
+        let stable_at = converged_at
+            .and_then(|converged_at| converged_at.checked_add(monitor_period(&service)));
         (service, tasks) = match stable_at {
             None => changes.changed().await?,
             Some(deadline) if deadline <= Instant::now() => break,
@@ -81,12 +82,12 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
 fn job_outcome(service: &Service) -> Option<Result<(), ServiceError>> {
     let job = service.job?;
     let desired = service.desired_tasks;
-    if job.completed + job.failed < desired || desired == 0 && !service.obstacle.is_empty() {
+    if job.completed + job.failed < desired || desired == 0 && !service.blocker.is_empty() {
         return None;
     }
     let name = service.spec.name.to_string();
     let failed = job.failed;
-    Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, wanted: desired }) })
+    Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, desired }) })
 }
 
 /// Returns the monitor period from the service's update or rollback policy.
@@ -110,7 +111,7 @@ struct Progress {
     counted: Option<(u64, u64)>,
     errors: BTreeMap<String, String>,
     rollback: String,
-    obstacle: String,
+    blocker: String,
     is_complete: bool,
 }
 
@@ -135,18 +136,20 @@ impl Progress {
         // always restart its tasks.
         let can_complete = service.spec.restart.condition != RestartCondition::Always;
         let is_up = |task: &&Task| {
-            let is_running = task.current() == TaskState::Running && task.desired() == TaskState::Running;
-            !task.is_outdated && (is_running || (can_complete && task.current() == TaskState::Complete))
+            let is_running =
+                task.current() == TaskState::Running && task.desired() == TaskState::Running;
+            !task.is_outdated
+                && (is_running || (can_complete && task.current() == TaskState::Complete))
         };
         let ready: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::slot_or_node).collect();
         let ready = u64::try_from(ready.len()).unwrap_or(u64::MAX).min(desired);
         let ready = service.job.map_or(ready, |job| job.completed);
         self.is_complete = ready == desired && service.job.is_none();
         // Tell the user if tasks are waiting for a suitable node.
-        let blocker = if self.is_complete { "" } else { &service.obstacle };
-        if self.obstacle != *blocker {
-            blocker.clone_into(&mut self.obstacle);
-            lines.extend(Some(self.obstacle.clone()).filter(|message| !message.is_empty()));
+        let blocker = if self.is_complete { "" } else { &service.blocker };
+        if self.blocker != *blocker {
+            blocker.clone_into(&mut self.blocker);
+            lines.extend(Some(self.blocker.clone()).filter(|message| !message.is_empty()));
         }
         if self.counted.replace((ready, desired)) == Some((ready, desired)) {
             return lines;
@@ -174,8 +177,7 @@ fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
 /// Returns whether a task failed. The exit code is ignored if the task was asked to stop.
 fn is_failure(task: &Task) -> bool {
     let is_done = (task.current(), task.desired()) == (TaskState::Complete, TaskState::Complete);
-    let has_exited =
-        task.current() != TaskState::Shutdown && !is_done && task.exit_code.is_some();
+    let has_exited = task.current() != TaskState::Shutdown && !is_done && task.exit_code.is_some();
     task.current().has_ended() && (!task.error.is_empty() || has_exited)
 }
 
@@ -231,7 +233,7 @@ mod tests {
             update,
             running_tasks: 0,
             desired_tasks,
-            obstacle: String::new(),
+            blocker: String::new(),
             job: None,
         }
     }

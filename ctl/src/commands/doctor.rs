@@ -48,30 +48,30 @@ impl Grade {
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Finding {
-    what: &'static str,
+    check: &'static str,
     grade: Grade,
     /// A description of what was found.
-    found: String,
+    message: String,
     /// The suggested fix, or empty if none is needed.
     hint: String,
 }
 
 impl Finding {
     fn fine(check: &'static str, message: impl Into<String>) -> Self {
-        Self { what: check, grade: Grade::Fine, found: message.into(), hint: String::new() }
+        Self { check, grade: Grade::Fine, message: message.into(), hint: String::new() }
     }
 
     fn poor(check: &'static str, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { what: check, grade: Grade::Poor, found: message.into(), hint: hint.into() }
+        Self { check, grade: Grade::Poor, message: message.into(), hint: hint.into() }
     }
 
     fn bad(check: &'static str, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { what: check, grade: Grade::Bad, found: message.into(), hint: hint.into() }
+        Self { check, grade: Grade::Bad, message: message.into(), hint: hint.into() }
     }
 
     fn unseen(check: &'static str, message: impl Into<String>) -> Self {
         let hint = "run it again as root".to_owned();
-        Self { what: check, grade: Grade::Unseen, found: message.into(), hint }
+        Self { check, grade: Grade::Unseen, message: message.into(), hint }
     }
 }
 
@@ -116,7 +116,7 @@ fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
 fn document(findings: &[Finding]) -> String {
     let entries: Vec<_> = findings
         .iter()
-        .map(|finding| json!({ "Check": finding.what, "Grade": finding.grade.word(), "Message": finding.found, "Hint": finding.hint }))
+        .map(|finding| json!({ "Check": finding.check, "Grade": finding.grade.word(), "Message": finding.message, "Hint": finding.hint }))
         .collect();
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
     format!("{}\n", json!({ "Healthy": !is_bad, "Findings": entries }))
@@ -130,7 +130,7 @@ fn screen(mut page: Page, findings: &[Finding]) -> Page {
             Grade::Bad => ("!!", Tone::Bad),
             Grade::Unseen => ("? ", Tone::Faint),
         };
-        page.entry(tone, &format!("{mark} {:<14} ", finding.what), &finding.found);
+        page.entry(tone, &format!("{mark} {:<14} ", finding.check), &finding.message);
         if !finding.hint.is_empty() {
             page.entry(Tone::Plain, &format!("   {:<14} ", ""), &finding.hint);
         }

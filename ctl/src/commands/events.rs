@@ -21,8 +21,8 @@ const ACTIONS: &[&str] = &["create", "update", "remove"];
 pub(crate) enum EventsError {
     #[error("invalid filter '{0}'; use type= or event=")]
     UnknownFilter(String),
-    #[error("invalid filter '{key}={value}'; use {}", .known.join(", "))]
-    UnknownValue { key: String, value: String, known: &'static [&'static str] },
+    #[error("invalid filter '{key}={value}'; use {}", .allowed.join(", "))]
+    UnknownValue { key: String, value: String, allowed: &'static [&'static str] },
     #[error(
         "{refusal}\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events."
     )]
@@ -155,7 +155,7 @@ impl EventFilter {
             if !allowed.contains(&value.as_str()) {
                 let key = key.clone();
                 let value = value.clone();
-                return Err(EventsError::UnknownValue { key, value, known: allowed });
+                return Err(EventsError::UnknownValue { key, value, allowed });
             }
             values.push(value.clone());
         }
@@ -236,7 +236,11 @@ mod tests {
             (now, true, false),
             (now + 1, true, true),
         ] {
-            assert_eq!((span.has_begun(timestamp), span.is_over(timestamp)), (has_begun, is_over), "{timestamp}");
+            assert_eq!(
+                (span.has_begun(timestamp), span.is_over(timestamp)),
+                (has_begun, is_over),
+                "{timestamp}"
+            );
         }
         assert_eq!(span.missing(now - hour - 1), None);
         let text = "This manager has discarded events up to 2026-11-20T20:31:12Z. For older history, run: coffer audit --changes";

@@ -6,7 +6,7 @@ use crate::exit::{self, Failure};
 use crate::out;
 
 /// Calls `call` on each name or ID, and prints each one for which the call succeeded.
-pub(super) async fn print_done(
+pub(super) async fn run_and_print(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<(), CallError>,
 ) -> Result<(), Failure> {

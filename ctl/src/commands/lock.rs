@@ -133,7 +133,7 @@ pub(crate) async fn unlock_key(
     let quiet = quiet || format.is_json();
     let client = Client::connect(host).await?;
     let UnlockKeys { active, pending } =
-        if rotate { client.unlock_keys(true).await? } else { known_keys(host, &client).await? };
+        if rotate { client.unlock_keys(true).await? } else { fetch_keys(host, &client).await? };
     let print = |preface: &str, key: &str| {
         if format.is_json() {
             out::json(&BTreeMap::from([("UnlockKey", key)]))
@@ -171,7 +171,7 @@ pub(crate) async fn unlock_key(
 /// Returns the cluster's unlock keys. If there is no leader, returns this manager's local copy of
 /// the active key, which may be needed to unlock the other managers. In that case any pending key
 /// is omitted, because it cannot be activated without a leader.
-async fn known_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallError> {
+async fn fetch_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallError> {
     tokio::select! {
         biased;
         keys = Box::pin(client.unlock_keys(false)) => return keys,
@@ -195,26 +195,26 @@ pub(crate) async fn unlock(host: &Host) -> Result<(), Failure> {
         }
         Err(other) => return Err(other.into()),
     }
-    open(&client).await
+    read_key_and_unlock(&client).await
 }
 
 /// Reads the unlock key and unlocks the manager.
-pub(crate) async fn open(client: &Client) -> Result<(), Failure> {
+pub(crate) async fn read_key_and_unlock(client: &Client) -> Result<(), Failure> {
     let input = if std::io::stdin().is_terminal() {
         prompt::ask_once("Enter unlock key: ").map_err(ReadError::from)?
     } else {
-        one_line(std::io::stdin())?
+        read_first_line(std::io::stdin())?
     };
     let text = std::str::from_utf8(&input).map_err(|_| LockError::Text)?;
     Ok(client.unlock(text.trim()).await?)
 }
 
 /// Reads the first line, without its newline.
-fn one_line(mut input: impl Read) -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn read_first_line(mut input: impl Read) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let mut line = Zeroizing::new(Vec::with_capacity(KEY_BYTES_MAX));
     // Read one byte at a time, to avoid another buffer that would need wiping.
     let mut byte = Zeroizing::new([0]);
-    while input.read(&mut byte[..]).map_err(Failure::of_input)? > 0 && byte[0] != b'\n' {
+    while input.read(&mut byte[..]).map_err(Failure::from_stdin_error)? > 0 && byte[0] != b'\n' {
         if line.len() == KEY_BYTES_MAX {
             return Err(LockError::Text.into());
         }
@@ -231,10 +231,10 @@ mod tests {
     #[test]
     fn key_input_is_one_line_of_limited_length() {
         for (input, expected) in [(&b"key\nrest"[..], &b"key"[..]), (b"key", b"key"), (b"", b"")] {
-            assert_eq!(one_line(input).unwrap().as_slice(), expected);
+            assert_eq!(read_first_line(input).unwrap().as_slice(), expected);
         }
         let huge = vec![b'x'; 10 << 20];
-        assert_eq!(one_line(&huge[..]).unwrap_err(), LockError::Text.into());
+        assert_eq!(read_first_line(&huge[..]).unwrap_err(), LockError::Text.into());
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::limits::{ADDRS_MAX, LOGIN_LINE_BYTES_MAX};
 use crate::session::{self, Session};
 use crate::{human, out, plaintext, prompt};
 use program::{Credential, CredentialError};
-pub(super) use program::{JWT_VARIABLE, POD_FOLDER};
+pub(super) use program::{JWT_VARIABLE, POD_DIR};
 
 /// The delays between retries of an unattended login. Together they are long enough for a leader
 /// election, or for the manager to fetch an issuer's keys.
@@ -90,7 +90,8 @@ fn read_line(argument: &str) -> Result<LoginLine, Failure> {
     let bytes = if io::stdin().is_terminal() {
         prompt::ask_once("Login line (hidden): ")?
     } else {
-        plaintext::read_file(Path::new("-"), LOGIN_LINE_BYTES_MAX).map_err(Failure::of_input)?
+        plaintext::read_file(Path::new("-"), LOGIN_LINE_BYTES_MAX)
+            .map_err(Failure::from_stdin_error)?
     };
     Ok(LoginLine::parse(str::from_utf8(&bytes).map_err(|_| LoginLineError)?.trim())?)
 }
@@ -98,7 +99,8 @@ fn read_line(argument: &str) -> Result<LoginLine, Failure> {
 /// Builds a context from a login line, with the line's address as its only address. An existing
 /// context with a different API root is replaced only if the user named that context explicitly.
 fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context, Failure> {
-    let contexts: Vec<_> = context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
+    let contexts: Vec<_> =
+        context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
     let same_root = contexts.iter().find(|context| RootDigest::of(&context.root) == line.root);
     let find_by_addr = || contexts.iter().find(|context| context.addrs.contains(&line.addr));
     let name = match (explicit_name, same_root.or_else(find_by_addr)) {
@@ -141,9 +143,9 @@ async fn create_session(
         LoginMethod::Oidc(_) | LoginMethod::Program(_) => PathBuf::new(),
     };
     // Create the directories first, so that a failure does not waste a one-time invitation.
-    session::create_folder(&context.name)?;
-    context::create_folder()?;
-    let (session, ManagerResponse { answer: response, addr, root }) = match method {
+    session::create_dir(&context.name)?;
+    context::create_contexts_dir()?;
+    let (session, ManagerResponse { body: response, addr, root }) = match method {
         LoginMethod::Ssh => Box::pin(by_ssh(&context, root, code)).await?,
         LoginMethod::Oidc(name) => {
             context.provider = Some(name);
@@ -198,12 +200,16 @@ fn login_method(
 async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
     let login_client = LoginClient { context, root, session: &session };
-    let ManagerResponse { answer: challenge, addr, .. } = login_client.challenge(None).await?;
+    let ManagerResponse { body: challenge, addr, .. } = login_client.challenge(None).await?;
     let message = coffer_pki::login::message(&challenge.cluster_id, &challenge.challenge, &digest);
     let ssh_signature = ssh::sign(&context.ssh_key, &message)?;
     let code = code.to_owned();
-    let request =
-        LoginRequest { challenge: challenge.challenge, ssh_signature, code, ..LoginRequest::default() };
+    let request = LoginRequest {
+        challenge: challenge.challenge,
+        ssh_signature,
+        code,
+        ..LoginRequest::default()
+    };
     let result = login_client.log_in(Some(addr), request).await;
     Ok((session, result.map_err(|error| refused(error, &context.ssh_key))?))
 }
@@ -218,7 +224,7 @@ async fn by_oidc(
     let (session, digest) = Session::generate()?;
     let login_client = LoginClient { context, root, session: &session };
     let challenge = login_client.challenge(context.provider.clone()).await?;
-    let issuer = challenge.answer.provider.ok_or(LoginError::NoOidc)?;
+    let issuer = challenge.body.provider.ok_or(LoginError::NoOidc)?;
     let jwt = oidc::id_token(&issuer, &digest, port).await?;
     let code = code.to_owned();
     let provider = Some(issuer.name);
@@ -329,8 +335,12 @@ mod tests {
 
     #[test]
     fn responding_manager_is_listed_first_without_duplicates() {
-        let strings = |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
+        let strings =
+            |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
         let others = strings(&["c:1", "$(reboot):1", "b:1"]);
-        assert_eq!(addrs("b:1".to_owned(), &strings(&["a:1", "b:1"]), others), ["b:1", "c:1", "a:1"]);
+        assert_eq!(
+            addrs("b:1".to_owned(), &strings(&["a:1", "b:1"]), others),
+            ["b:1", "c:1", "a:1"]
+        );
     }
 }

@@ -31,7 +31,9 @@ fn commands() -> Vec<Command> {
     let mut commands = Vec::new();
     let mut pending = vec![root];
     while let Some(command) = pending.pop() {
-        pending.extend(command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned());
+        pending.extend(
+            command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned(),
+        );
         commands.push(command);
     }
     commands

@@ -218,8 +218,10 @@ pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Fail
 /// Removes the nodes, reporting any errors at the end.
 pub(crate) async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    for_each::print_done(references, async |reference| client.remove_node(reference, force).await)
-        .await
+    for_each::run_and_print(references, async |reference| {
+        client.remove_node(reference, force).await
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -106,8 +106,9 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
 }
 
 /// Returns a reference to the current version of each secret, and warns about those without one.
-pub(super) fn current_versions(secrets: &[v1::Value]) -> Vec<String> {
-    let (skipped, readable): (Vec<_>, Vec<_>) = secrets.iter().partition(|secret| secret.is_unreadable);
+pub(super) fn current_versions(secrets: &[v1::Secret]) -> Vec<String> {
+    let (skipped, readable): (Vec<_>, Vec<_>) =
+        secrets.iter().partition(|secret| secret.is_unreadable);
     for secret in skipped {
         out::error_line(format_args!(
             "skipping {}, which has no current value",
@@ -142,6 +143,7 @@ fn select(secret: &mut ReadSecret, field: Option<&FieldName>) -> Result<(), Deli
     let Some(field) = field else { return Ok(()) };
     let object = secret.is_object.then(|| secret.value.expose()).ok_or(FieldsError::Raw);
     let value = object.and_then(|object| fields::select_in(object, field));
-    secret.value = value.map_err(|error| DeliveryError::Field(secret.name.to_string(), error))?.into();
+    secret.value =
+        value.map_err(|error| DeliveryError::Field(secret.name.to_string(), error))?.into();
     Ok(())
 }

@@ -18,11 +18,11 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn show<T>(host: &Host, node: &str, call: impl Future<Output = T>) -> T {
     tokio::select! {
         result = Box::pin(call) => result,
-        never = Box::pin(print_obstacles(host, node)) => match never {},
+        never = Box::pin(print_blockers(host, node)) => match never {},
     }
 }
 
-async fn print_obstacles(host: &Host, node: &str) -> Infallible {
+async fn print_blockers(host: &Host, node: &str) -> Infallible {
     let mut progress = ProgressLine::on_stderr();
     sleep(PROGRESS_DELAY).await;
     loop {

@@ -95,7 +95,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         certificate,
         key,
         lifetime_secs: args.cert_expiry,
-        is_for_all: args.wait_for_all,
+        waits_for_all: args.wait_for_all,
         is_compromised: args.compromised,
         external,
     };
@@ -127,7 +127,7 @@ pub(crate) fn external_root(
             certificate: read_certificate(file)?,
             key: None,
             lifetime_secs: None,
-            is_for_all: false,
+            waits_for_all: false,
             is_compromised: false,
             external: urls,
         })),
@@ -136,13 +136,19 @@ pub(crate) fn external_root(
 }
 
 /// Rotates the root CA and waits for the rotation to finish.
-pub(crate) async fn change_to(client: &Client, options: RootRotationOptions) -> Result<(), Failure> {
+pub(crate) async fn rotate_and_wait(
+    client: &Client,
+    options: RootRotationOptions,
+) -> Result<(), Failure> {
     client.rotate_root(options).await?;
     watch(client, true).await
 }
 
 /// Sets the external CAs for the current root.
-pub(crate) async fn sign_by(client: &Client, external: &[ExternalCa]) -> Result<(), Failure> {
+pub(crate) async fn set_external_cas(
+    client: &Client,
+    external: &[ExternalCa],
+) -> Result<(), Failure> {
     let external = match external {
         // `none` clears the list, so that the managers sign certificates themselves.
         [ExternalCa { url: None, .. }] => &[],
@@ -154,7 +160,7 @@ pub(crate) async fn sign_by(client: &Client, external: &[ExternalCa]) -> Result<
             return Err(RootError::OtherRoot.into());
         }
     }
-    Ok(client.sign_by(urls(external)?).await?)
+    Ok(client.set_external_cas(urls(external)?).await?)
 }
 
 fn read(path: &Path) -> Result<Plaintext, Failure> {

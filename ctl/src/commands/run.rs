@@ -123,7 +123,7 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
                     return Ok(code);
                 }
                 if tasks.is_empty() {
-                    report_obstacle(service.obstacle, &mut blocker);
+                    report_blocker(service.blocker, &mut blocker);
                 }
             }
         }
@@ -131,7 +131,7 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
 }
 
 /// Prints the reason that the task is pending, whenever it changes.
-fn report_obstacle(reason: String, reported: &mut String) {
+fn report_blocker(reason: String, reported: &mut String) {
     if reason != *reported {
         *reported = reason;
         if !reported.is_empty() {
@@ -228,7 +228,7 @@ mod tests {
             ),
             (vec![task(TaskState::Rejected, None, "no key")], false, not_started("no key", 125)),
         ] {
-            let states: Vec<_> = tasks.iter().map(|task| task.current().word()).collect();
+            let states: Vec<_> = tasks.iter().map(|task| task.current().display_name()).collect();
             assert_eq!(code(&tasks, is_stopped), expected, "{states:?}");
         }
     }

@@ -5,7 +5,7 @@ mod change;
 mod error;
 mod pretty;
 
-use coffer_core::service::{ServiceSpec, Word};
+use coffer_core::service::{Keyword, ServiceSpec};
 use coffer_service_spec::{Service, docker};
 
 use crate::args::{FilterArgs, ListArgs};
@@ -129,7 +129,8 @@ pub(crate) async fn inspect(
 /// Removes the services, and prints the name or ID of each one that was removed.
 pub(crate) async fn remove(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    for_each::print_done(references, async |reference| client.remove_service(reference).await).await
+    for_each::run_and_print(references, async |reference| client.remove_service(reference).await)
+        .await
 }
 
 /// Removes services, and kills their tasks.
@@ -182,7 +183,7 @@ mod tests {
             update: None,
             running_tasks: 1,
             desired_tasks: 2,
-            obstacle: String::new(),
+            blocker: String::new(),
             job: None,
         }
     }

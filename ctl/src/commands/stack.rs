@@ -108,7 +108,7 @@ async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
 
 fn config(args: &ComposeArgs, format: JsonArgs) -> Result<(), Failure> {
     let files = read_files(args)?;
-    let (document, warnings) = compose::merged(&files, &folder_of(args), &variable, true)?;
+    let (document, warnings) = compose::merged(&files, &base_dir(args), &variable, true)?;
     warnings.iter().for_each(out::error_line);
     if format.is_json() {
         return Ok(out::line(document)?);
@@ -121,7 +121,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// Returns the first Compose file's directory, which relative paths are resolved against.
-fn folder_of(args: &ComposeArgs) -> PathBuf {
+fn base_dir(args: &ComposeArgs) -> PathBuf {
     let first = args.compose_files.first().filter(|file| *file != "-").map(Path::new);
     let dir = first.and_then(Path::parent).unwrap_or_else(|| Path::new(""));
     std::env::current_dir().unwrap_or_default().join(dir)

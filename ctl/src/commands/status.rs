@@ -82,7 +82,7 @@ fn document(status: &StatusResponse) -> String {
                 "NodeID": manager.node_id, "Hostname": manager.hostname, "Addr": manager.addr,
                 "Leader": manager.leader, "Voter": manager.voter, "Matched": manager.matched,
                 "SilentMs": manager.silent_ms, "CertificateExpiry": manager.certificate_expiry,
-                "Lag": behind(manager, status), "ClockAheadMs": manager.clock_ahead_ms,
+                "Lag": replication_lag(manager, status), "ClockAheadMs": manager.clock_ahead_ms,
                 "ClockUncertaintyMs": manager.clock_uncertainty_ms,
             })
         })
@@ -239,7 +239,14 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
         let succeeded = ago(controller.succeeded_at);
         let failed = ago(controller.failed_at);
         let reason = out::printable(&controller.failure);
-        vec![controller.name.clone(), succeeded, controller.failures.to_string(), next, failed, reason]
+        vec![
+            controller.name.clone(),
+            succeeded,
+            controller.failures.to_string(),
+            next,
+            failed,
+            reason,
+        ]
     }));
     table::append(&mut page, &rows);
     page
@@ -277,14 +284,14 @@ fn row(manager: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String>
         manager.addr.clone(),
         role.to_owned(),
         or_dash(manager.matched.map(|index| index.to_string())),
-        or_dash(behind(manager, status).map(|lag| lag.to_string())),
+        or_dash(replication_lag(manager, status).map(|lag| lag.to_string())),
         or_dash(manager.silent_ms.map(|silent| format!("{silent} ms"))),
         clock_of(manager, status),
         time_left(manager.certificate_expiry, now),
     ]
 }
 
-fn behind(manager: &ManagerState, status: &StatusResponse) -> Option<u64> {
+fn replication_lag(manager: &ManagerState, status: &StatusResponse) -> Option<u64> {
     Some(status.last.saturating_sub(manager.matched?))
 }
 
@@ -382,7 +389,8 @@ mod tests {
             failures: 2,
             next_at,
         };
-        let controllers = [controller("scheduler", 0, 0), controller("x", 40_000_000_000, 130_000_000_000)];
+        let controllers =
+            [controller("scheduler", 0, 0), controller("x", 40_000_000_000, 130_000_000_000)];
         let text = controllers_screen(&controllers, 100);
         let lines: Vec<Vec<&str>> = text
             .lines()

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use coffer_core::service::Word;
+use coffer_core::service::Keyword;
 use coffer_core::service::task::TaskState;
 use coffer_core::state::filter::Pairs;
 use coffer_proto::v1::Task;
@@ -83,7 +83,7 @@ pub(crate) async fn list(
         };
         match tasks {
             Ok(mut tasks) => {
-                tasks.retain(|task| is_wanted(&filters, task));
+                tasks.retain(|task| matches_filters(&filters, task));
                 rows.extend(rows_of(tasks, &RowStyle { now, no_trunc: *no_trunc, indent }));
             }
             Err(error) => errors.push(error),
@@ -128,7 +128,7 @@ async fn tasks_and_waiting(client: &Client, reference: &str) -> Result<Vec<Task>
 /// as Docker does. `tasks` must list each slot's newest task first.
 fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let spec = &service.spec;
-    if service.obstacle.is_empty() || spec.is_global() {
+    if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
     }
     let mut seen = BTreeSet::new();
@@ -147,19 +147,20 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
         slot,
         state: TaskState::Pending.number(),
         desired_state: TaskState::Running.number(),
-        error: service.obstacle.clone(),
+        error: service.blocker.clone(),
         command: command_line(spec),
         ..Task::default()
     };
     (1..=spec.replicas).filter(|slot| !occupied.contains(slot)).map(task).collect()
 }
 
-fn is_wanted(filters: &Pairs, task: &Task) -> bool {
+fn matches_filters(filters: &Pairs, task: &Task) -> bool {
     let name = format!("{}.{}", task.service_name, task.slot_or_node());
     filters.admits("id", |id| task.id.starts_with(id))
         && filters.admits("name", |prefix| name.starts_with(prefix))
         && filters.admits("node", |node| node == task.node_hostname || node == task.node_id)
-        && filters.admits("desired-state", |state| state == task.desired().word().to_lowercase())
+        && filters
+            .admits("desired-state", |state| state == task.desired().display_name().to_lowercase())
 }
 
 /// Formatting options for task rows.
@@ -205,8 +206,12 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
     let error = if is_waiting { error.to_owned() } else { truncate(error, max_width) };
     let state = match task.status_at {
         // The time of the last state change is unknown.
-        0 => task.current().word().to_owned(),
-        status_at => format!("{} {}", task.current().word(), human::age(style.now, status_at).to_lowercase()),
+        0 => task.current().display_name().to_owned(),
+        status_at => format!(
+            "{} {}",
+            task.current().display_name(),
+            human::age(style.now, status_at).to_lowercase()
+        ),
     };
     let command = match task.command.as_str() {
         "" => UNKNOWN_COMMAND.to_owned(),
@@ -221,7 +226,7 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         name,
         command,
         task.node_hostname.clone(),
-        task.desired().word().to_owned(),
+        task.desired().display_name().to_owned(),
         state,
         if error.is_empty() { error } else { quoted(&error) },
         ports.collect::<Vec<_>>().join(","),
@@ -294,7 +299,7 @@ mod tests {
             update: None,
             running_tasks: 1,
             desired_tasks: 4,
-            obstacle: blocker.to_owned(),
+            blocker: blocker.to_owned(),
             job: None,
         }
     }
@@ -320,7 +325,8 @@ mod tests {
         let pending = waiting(&service, &tasks);
         tasks.extend(pending);
         let rows = rows_of(tasks, &RowStyle { now: 100 * SEC, no_trunc: false, indent: true });
-        let expected = ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{reason}\"")];
+        let expected =
+            ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{reason}\"")];
         assert_eq!(rows[1].cells[..expected.len()], expected);
         assert_eq!(rows[2].cells[1], " \\_ web.2");
     }

@@ -111,14 +111,17 @@ fn times(token: &Token, now_ns: i64) -> [String; 2] {
     let expires = match token.expires_at {
         None => "never".to_owned(),
         Some(expires_at) if expires_at <= now_ns => human::age(now_ns, expires_at),
-        Some(expires_at) => format!("in {}", human::duration(expires_at.saturating_sub(now_ns)).to_lowercase()),
+        Some(expires_at) => {
+            format!("in {}", human::duration(expires_at.saturating_sub(now_ns)).to_lowercase())
+        }
     };
     [expires, human::age(now_ns, token.created_at)]
 }
 
 async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    for_each::print_done(references, async |reference| client.revoke_token(reference).await).await
+    for_each::run_and_print(references, async |reference| client.revoke_token(reference).await)
+        .await
 }
 
 #[cfg(test)]

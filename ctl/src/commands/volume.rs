@@ -146,7 +146,8 @@ async fn statuses(client: &Client, volumes: &[Service]) -> Result<Vec<VolumeStat
 /// Prints a hint that lists the nodes on which Docker's volume driver is disabled. This is not an
 /// error, because systemd units can use volumes without the driver.
 fn print_driver_hint(statuses: &[VolumeStatus]) {
-    let nodes: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.unserved_nodes).collect();
+    let nodes: BTreeSet<&String> =
+        statuses.iter().flat_map(|status| &status.unserved_nodes).collect();
     if nodes.is_empty() {
         return;
     }
@@ -178,7 +179,12 @@ fn row(volume: &Service) -> Row {
     let cells = vec![
         spec.name.to_string(),
         names(Class::Secret),
-        spec.task.certificates.iter().map(|grant| grant.target.as_str()).collect::<Vec<_>>().join(", "),
+        spec.task
+            .certificates
+            .iter()
+            .map(|grant| grant.target.as_str())
+            .collect::<Vec<_>>()
+            .join(", "),
         format!("{}/{}", running.min(desired), running.max(desired)),
         names(Class::Config),
         labels_cell(labels),
@@ -206,11 +212,14 @@ async fn list_readers(
     let named_statuses = || selected.iter().map(|volume| volume.spec.name.as_str()).zip(&statuses);
     let rows = named_statuses().flat_map(|(volume, status)| rows_of(volume, status)).collect();
     Listing { columns: READER_COLUMNS, rows }.print(&format)?;
-    let blind_spots: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.blind_spots).collect();
+    let blind_spots: BTreeSet<&String> =
+        statuses.iter().flat_map(|status| &status.blind_spots).collect();
     for text in blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }
-    for (volume, status) in named_statuses().filter(|(_, status)| !status.restart_failure.is_empty()) {
+    for (volume, status) in
+        named_statuses().filter(|(_, status)| !status.restart_failure.is_empty())
+    {
         let reason = out::printable(&status.restart_failure);
         out::error_line(format_args!(
             "warning: restarts for volume {volume} have stopped: {reason}"
@@ -230,14 +239,25 @@ fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
     });
     let row = |consumer: &VolumeConsumer| {
         let versions = consumer.held.iter().map(|secret| {
-            format!("{}@{}", if secret.name.is_empty() { &secret.id } else { &secret.name }, secret.version)
+            format!(
+                "{}@{}",
+                if secret.name.is_empty() { &secret.id } else { &secret.name },
+                secret.version
+            )
         });
         let mut versions: Vec<_> = versions.collect::<BTreeSet<_>>().into_iter().collect();
         if !consumer.certificates.is_empty() {
             versions.push(format!("{} certificate", consumer.certificates));
         }
         let versions = versions.join(", ");
-        let cells = [volume, &consumer.node_hostname, &consumer.kind, &consumer.name, &versions, &consumer.on_rotation];
+        let cells = [
+            volume,
+            &consumer.node_hostname,
+            &consumer.kind,
+            &consumer.name,
+            &versions,
+            &consumer.on_rotation,
+        ];
         Row {
             cells: cells.map(str::to_owned).into(),
             labels: crate::client::Labels::new(),

@@ -236,7 +236,7 @@ fn read_ulimits(node: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
 }
 
 /// Looks up a top-level volume by name.
-fn named(
+fn find_volume(
     name: &str,
     node: &YamlNode<'_>,
     top_level: &TopLevelResources,
@@ -273,7 +273,7 @@ fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mou
         path if path.starts_with('/') => {
             Source::Bind { path: path.to_owned(), propagation: String::new() }
         }
-        name => Source::Volume(Volume { skips_copy, ..named(name, node, top_level)? }),
+        name => Source::Volume(Volume { skips_copy, ..find_volume(name, node, top_level)? }),
     };
     Ok(Mount { target: target.to_owned(), is_read_only, source })
 }
@@ -318,13 +318,14 @@ fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Sou
                 map(&volume, "nocopy", |member| member.boolean())
             });
             let skips_copy = skips_copy.transpose()?.flatten().unwrap_or(false);
-            let volume = source.map(|name| named(&name, node, top_level)).transpose()?;
+            let volume = source.map(|name| find_volume(&name, node, top_level)).transpose()?;
             Ok(Source::Volume(Volume { skips_copy, ..volume.unwrap_or_default() }))
         }
         Some("tmpfs") => {
             let tmpfs = node.member("tmpfs");
             let bytes = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "size", |member| member.bytes()));
-            let mode = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "mode", |member| member.small_number()));
+            let mode =
+                tmpfs.as_ref().map(|tmpfs| map(tmpfs, "mode", |member| member.small_number()));
             let bytes = bytes.transpose()?.flatten().unwrap_or(0);
             let mode = mode.transpose()?.flatten().unwrap_or(0);
             Ok(Source::Tmpfs { bytes, mode })
@@ -349,7 +350,8 @@ fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, Co
     let text = if node.is_mapping() {
         node.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
         let text = |name: &str, default: &str| {
-            map(node, name, |member| member.text()).map(|text| text.unwrap_or_else(|| default.to_owned()))
+            map(node, name, |member| member.text())
+                .map(|text| text.unwrap_or_else(|| default.to_owned()))
         };
         has_mesh = text("mode", "ingress")? == "ingress";
         let published = text("published", "0")?;

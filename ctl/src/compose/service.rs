@@ -6,8 +6,8 @@ use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::service::{
-    CertificateGrant, Follow, Health, Hostname, Placement, RestartCondition, RestartPolicy,
-    ServiceSpec, Signal, Start, Stop, TaskSpec, UpdateRules, Workdir,
+    CertificateGrant, Follow, Health, Hostname, LaunchSettings, Placement, RestartCondition,
+    RestartPolicy, ServiceSpec, Signal, Stop, TaskSpec, UpdateRules, Workdir,
 };
 
 use super::yaml_node::{ComposeError, YamlNode};
@@ -111,7 +111,8 @@ pub(super) fn read(
     }
     task.set_start(start).map_err(|error| node.refused(error))?;
     let extension = node.member("x-coffer");
-    let registry = extension.map(|extension| read_extension(&extension, &mut task)).transpose()?.flatten();
+    let registry =
+        extension.map(|extension| read_extension(&extension, &mut task)).transpose()?.flatten();
     let name = ServiceName::parse(&format!("{}_{key}", context.stack));
     let mut spec = ServiceSpec::of(name.map_err(|error| node.refused(error))?, task);
     if let Some(rule) = node.member("restart") {
@@ -142,14 +143,15 @@ fn read_start(
     top_level: &TopLevelResources,
     context: &StackContext<'_>,
     warnings: &mut Vec<String>,
-) -> Result<Start, ComposeError> {
-    let text =
-        |name: &str| Ok(node.member(name).map(|member| member.text()).transpose()?.unwrap_or_default());
-    let mut start = Start {
+) -> Result<LaunchSettings, ComposeError> {
+    let text = |name: &str| {
+        Ok(node.member(name).map(|member| member.text()).transpose()?.unwrap_or_default())
+    };
+    let mut start = LaunchSettings {
         image: text("image")?,
         entrypoint: words(node, "entrypoint")?,
         user: text("user")?,
-        ..Start::default()
+        ..LaunchSettings::default()
     };
     let options = &mut start.options;
     if start.image.is_empty() {
@@ -173,7 +175,8 @@ fn read_start(
         (options.network, options.networks) = top_level.networks.of_service(key, node, warnings)?;
     }
     container::read_streams(node, options)?;
-    warnings.extend(start.drop_streams_of_command().map(|reason| format!("{}: {reason}", node.path())));
+    warnings
+        .extend(start.drop_streams_of_command().map(|reason| format!("{}: {reason}", node.path())));
     Ok(start)
 }
 
@@ -260,7 +263,7 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
     if is_off {
         return Ok(None);
     }
-    let default = Health::of(test);
+    let default = Health::new(test);
     let retries = node.member("retries").map(|retries| retries.small_number()).transpose()?;
     Ok(Some(Health {
         interval_ns: time("interval")?.unwrap_or(default.interval_ns),
@@ -400,7 +403,7 @@ fn read_extension(
     let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
     let signal = parse_optional(node, "secret_signal", Signal::parse)?;
     task.follow =
-        Follow::of(update.unwrap_or_default(), signal).map_err(|error| node.refused(error))?;
+        Follow::new(update.unwrap_or_default(), signal).map_err(|error| node.refused(error))?;
     if let Some(isolation) = node.member("isolation") {
         task.delivery = isolation.word("shared, strict or memory")?;
     }
@@ -458,7 +461,8 @@ fn grants(
                 mode.small_number()
             }
         });
-        let field = node.member("field").map(|member| member.parsed(FieldName::parse)).transpose()?;
+        let field =
+            node.member("field").map(|member| member.parsed(FieldName::parse)).transpose()?;
         let target = match (text("target")?, &field) {
             (None, Some(field)) => grant::target_of(field).map_err(|error| node.refused(error))?,
             (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),

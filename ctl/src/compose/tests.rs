@@ -306,7 +306,9 @@ networks: { inner: { internal: true, name: '' }, outer: { external: true, name: 
     .unwrap();
     let joined = |service: &StackService| {
         let networks = service.spec.task.networks().iter();
-        networks.map(|attachment| format!("{}:{}", attachment.network, attachment.aliases.join(","))).collect::<Vec<_>>()
+        networks
+            .map(|attachment| format!("{}:{}", attachment.network, attachment.aliases.join(",")))
+            .collect::<Vec<_>>()
     };
     let joined: Vec<_> = stack.services.iter().map(joined).collect();
     assert_eq!(joined, [vec!["shop_default:db"], vec!["shop_inner:www,web", "proxy:web"], vec![]]);
@@ -334,7 +336,8 @@ fn certificates_are_parsed_and_merged_by_target() {
         file("{ source: shop, target: api, dns: [a, b], uid: 9, mode: 0440, exec: 'x, y' }");
     let merged = document(&[&base, &later], false).unwrap();
     let stack_def = read(&merged, &StackContext { stack: "shop", variables: &variables }).unwrap();
-    let certs = stack_def.services[0].spec.task.certificates.iter().map(crate::args::cert_grant::text);
+    let certs =
+        stack_def.services[0].spec.task.certificates.iter().map(crate::args::cert_grant::text);
     let api = "api,profile=shop,dns=a,dns=b,uid=9,mode=0440,exec=x, y";
     assert_eq!(certs.collect::<Vec<_>>(), [api, "db,profile=shop,dns=db.example", "web"]);
     let error = stack(&file("{ target: web, per: node }")).err().unwrap().to_string();

@@ -85,7 +85,8 @@ pub(super) fn read(
             return Err(ComposeError::External { path: node.path().to_owned(), key });
         }
     }
-    let default_name = if is_external { key.to_owned() } else { format!("{}_{key}", context.stack) };
+    let default_name =
+        if is_external { key.to_owned() } else { format!("{}_{key}", context.stack) };
     Ok(StackValue {
         key: key.to_owned(),
         name: name.unwrap_or(default_name),

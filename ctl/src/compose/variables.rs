@@ -15,7 +15,7 @@ const PARTS: &[&str] = &["services", "secrets", "configs", "networks", "volumes"
 
 /// Expands variables from the user's environment, and records any that were referenced but not set.
 pub(super) struct Variables<'a> {
-    known: &'a dyn Fn(&str) -> Option<String>,
+    lookup: &'a dyn Fn(&str) -> Option<String>,
     is_shown: bool,
     missing: BTreeSet<String>,
 }
@@ -29,7 +29,7 @@ enum ExpandError {
 
 impl<'a> Variables<'a> {
     pub(super) fn new(lookup: &'a dyn Fn(&str) -> Option<String>, is_shown: bool) -> Self {
-        Self { known: lookup, is_shown, missing: BTreeSet::new() }
+        Self { lookup, is_shown, missing: BTreeSet::new() }
     }
 
     /// Expands the variables in every string of a document.
@@ -103,10 +103,12 @@ impl<'a> Variables<'a> {
             return Err(ExpandError::Syntax);
         }
         let (name, modifier) = name_of(body).ok_or(ExpandError::Syntax)?;
-        let current = (self.known)(name);
+        let current = (self.lookup)(name);
         let (current, modifier) = match modifier.strip_prefix(':') {
             // With a colon, an empty variable counts as unset.
-            Some(modifier) if !modifier.is_empty() => (current.filter(|value| !value.is_empty()), modifier),
+            Some(modifier) if !modifier.is_empty() => {
+                (current.filter(|value| !value.is_empty()), modifier)
+            }
             Some(_) => return Err(ExpandError::Syntax),
             None => (current, modifier),
         };
@@ -126,7 +128,7 @@ impl<'a> Variables<'a> {
     }
 
     fn value(&mut self, name: &str) -> String {
-        let value = (self.known)(name);
+        let value = (self.lookup)(name);
         if value.is_none() {
             self.missing.insert(name.to_owned());
         }

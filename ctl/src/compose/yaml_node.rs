@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use coffer_core::service::Word;
+use coffer_core::service::Keyword;
 use serde_json::Value;
 
 use crate::args::{Words, parse_bytes, parse_duration, parse_ratio, parse_words};
@@ -137,7 +137,7 @@ impl<'a> YamlNode<'a> {
     }
 
     /// Parses one of the keywords of `T`.
-    pub(super) fn word<T: Word>(&self, expected: &'static str) -> Result<T, ComposeError> {
+    pub(super) fn word<T: Keyword>(&self, expected: &'static str) -> Result<T, ComposeError> {
         T::parse_word(&self.text()?).ok_or_else(|| self.type_error(expected))
     }
 

@@ -50,7 +50,10 @@ fn precedence_is_flags_then_environment_then_current_context() {
         (&[context], "--context test context env -H unix:///flag", "unix:///flag"),
     ] {
         let stdout = user.run_line_with(variables, line).stdout;
-        assert!(stdout.starts_with(&format!("export DOCKER_HOST='{expected}'\n")), "{line}: {stdout}");
+        assert!(
+            stdout.starts_with(&format!("export DOCKER_HOST='{expected}'\n")),
+            "{line}: {stdout}"
+        );
     }
 }
 

@@ -64,7 +64,11 @@ fn demo_runs_to_completion_and_cleans_up() {
     assert_eq!(leftovers(&scratch), 0);
     let daemon_args = fs::read_to_string(notes.path("args")).unwrap();
     assert!(daemon_args.contains("--listen-addr 127.0.0.1:0 --log-level warn"), "{daemon_args}");
-    assert_eq!(daemon_args.contains("--rootless"), !rustix::process::geteuid().is_root(), "{daemon_args}");
+    assert_eq!(
+        daemon_args.contains("--rootless"),
+        !rustix::process::geteuid().is_root(),
+        "{daemon_args}"
+    );
 }
 
 #[test]

@@ -18,7 +18,10 @@ fn doctor(args: &[&str]) -> (Value, Option<i32>) {
 
 fn finding<'a>(report: &'a Value, check: &str) -> &'a Value {
     let findings = report["Findings"].as_array().expect("Findings should be an array");
-    findings.iter().find(|finding| finding["Check"] == check).unwrap_or_else(|| panic!("{check}: {report}"))
+    findings
+        .iter()
+        .find(|finding| finding["Check"] == check)
+        .unwrap_or_else(|| panic!("{check}: {report}"))
 }
 
 #[test]
@@ -51,8 +54,9 @@ fn doctor_reports_findings_hints_and_exit_code() {
     assert_eq!(finding(&report, "state")["Grade"], "fine", "{report}");
     assert_eq!(finding(&report, "node port")["Grade"], "fine", "{report}");
     assert_eq!(finding(&report, "socket")["Grade"], "fine", "{report}");
-    let is_bad =
-        |report: &Value| report["Findings"].as_array().unwrap().iter().any(|finding| finding["Grade"] == "bad");
+    let is_bad = |report: &Value| {
+        report["Findings"].as_array().unwrap().iter().any(|finding| finding["Grade"] == "bad")
+    };
     assert_eq!(code, Some(i32::from(is_bad(&report))), "{report}");
     assert_eq!(report["Healthy"], !is_bad(&report));
 

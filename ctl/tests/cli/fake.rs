@@ -165,7 +165,7 @@ impl Service<http::Request<Body>> for FakeService {
 type RpcResult<T> = Result<Response<T>, Status>;
 
 #[expect(clippy::unnecessary_wraps, reason = "every handler returns a Result")]
-fn answer<T>(message: T) -> RpcResult<T> {
+fn respond<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
@@ -175,7 +175,7 @@ impl Swarm for FakeService {
         if was_initialized {
             return Err(Status::unavailable("This node is already part of a swarm."));
         }
-        answer(v1::InitResponse {
+        respond(v1::InitResponse {
             node_id: NODE.to_owned(),
             worker_token: "SWMTKN-1-w".to_owned(),
             advertise_addr: "127.0.0.1:2377".to_owned(),
@@ -190,7 +190,7 @@ impl Swarm for FakeService {
         request: Request<v1::UpdateSwarmRequest>,
     ) -> RpcResult<v1::UpdateSwarmResponse> {
         let autolock = request.into_inner().autolock == Some(true);
-        answer(v1::UpdateSwarmResponse {
+        respond(v1::UpdateSwarmResponse {
             pending_key: autolock.then(|| pending(UNLOCK_KEY)),
             index: 1,
         })
@@ -201,17 +201,17 @@ impl Swarm for FakeService {
         request: Request<v1::UnlockKeyRequest>,
     ) -> RpcResult<v1::UnlockKeyResponse> {
         if !self.state().initialized {
-            return answer(v1::UnlockKeyResponse::default());
+            return respond(v1::UnlockKeyResponse::default());
         }
         let pending_key = request.into_inner().rotate.then(|| pending("SWMKEY-1-new"));
-        answer(v1::UnlockKeyResponse { unlock_key: UNLOCK_KEY.to_owned(), pending_key })
+        respond(v1::UnlockKeyResponse { unlock_key: UNLOCK_KEY.to_owned(), pending_key })
     }
 
     async fn activate_unlock_key(
         &self,
         _: Request<v1::ActivateUnlockKeyRequest>,
     ) -> RpcResult<v1::ActivateUnlockKeyResponse> {
-        answer(v1::ActivateUnlockKeyResponse {})
+        respond(v1::ActivateUnlockKeyResponse {})
     }
 
     async fn unlock(&self, _: Request<v1::UnlockRequest>) -> RpcResult<v1::UnlockResponse> {
@@ -219,18 +219,18 @@ impl Swarm for FakeService {
     }
 
     async fn api_port(&self, _: Request<v1::ApiPortRequest>) -> RpcResult<v1::ApiPortResponse> {
-        answer(v1::ApiPortResponse::default())
+        respond(v1::ApiPortResponse::default())
     }
 
     async fn time(&self, _: Request<v1::TimeRequest>) -> RpcResult<v1::TimeResponse> {
-        answer(v1::TimeResponse::default())
+        respond(v1::TimeResponse::default())
     }
 
     async fn await_lock(
         &self,
         _: Request<v1::AwaitLockRequest>,
     ) -> RpcResult<v1::AwaitLockResponse> {
-        answer(v1::AwaitLockResponse { old_audit: true, ..v1::AwaitLockResponse::default() })
+        respond(v1::AwaitLockResponse { old_audit: true, ..v1::AwaitLockResponse::default() })
     }
 
     async fn inspect(
@@ -243,7 +243,7 @@ impl Swarm for FakeService {
         }
         let index = state.events.last().map_or(0, |event| event.index);
         let root_certificate = ROOT.to_owned();
-        answer(v1::InspectSwarmResponse {
+        respond(v1::InspectSwarmResponse {
             index,
             root_certificate,
             ..v1::InspectSwarmResponse::default()
@@ -258,12 +258,12 @@ impl Swarm for FakeService {
         let role = v1::NodeRole::Manager.into();
         // Port 1 simulates a manager that cannot reach the joining node.
         let done = !request.remote.ends_with(":1");
-        answer(v1::JoinResponse { node_id: NODE.to_owned(), role, done })
+        respond(v1::JoinResponse { node_id: NODE.to_owned(), role, done })
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> RpcResult<v1::LeaveResponse> {
         if request.into_inner().force {
-            return answer(v1::LeaveResponse::default());
+            return respond(v1::LeaveResponse::default());
         }
         Err(Status::failed_precondition("Use `--force` to ignore this message."))
     }
@@ -273,7 +273,7 @@ impl Swarm for FakeService {
         request: Request<v1::RotateTokenRequest>,
     ) -> RpcResult<v1::JoinTokensResponse> {
         let is_worker = request.into_inner().role() == v1::NodeRole::Worker;
-        answer(v1::JoinTokensResponse {
+        respond(v1::JoinTokensResponse {
             worker: if is_worker { "SWMTKN-1-w2" } else { "SWMTKN-1-w" }.to_owned(),
             manager: if is_worker { "SWMTKN-1-m" } else { "SWMTKN-1-m2" }.to_owned(),
             advertise_addr: "127.0.0.1:2377".to_owned(),
@@ -290,7 +290,7 @@ impl Swarm for FakeService {
             hint: "start managers".to_owned(),
             urgent: true,
         };
-        answer(v1::StatusResponse {
+        respond(v1::StatusResponse {
             cluster_id: "C".to_owned(),
             node_id: NODE.to_owned(),
             term: 3,
@@ -304,14 +304,14 @@ impl Swarm for FakeService {
         _: Request<v1::RotateKeysRequest>,
     ) -> RpcResult<v1::RotateKeysResponse> {
         self.state().key_rotations += 1;
-        answer(v1::RotateKeysResponse { status: self.next_status(), index: 1 })
+        respond(v1::RotateKeysResponse { status: self.next_status(), index: 1 })
     }
 
     async fn key_status(
         &self,
         _: Request<v1::KeyStatusRequest>,
     ) -> RpcResult<v1::KeyStatusResponse> {
-        answer(v1::KeyStatusResponse { status: self.next_status(), index: 1 })
+        respond(v1::KeyStatusResponse { status: self.next_status(), index: 1 })
     }
 
     type WatchKeysStream = stream::BoxStream<'static, Result<v1::KeyStatusResponse, Status>>;
@@ -321,15 +321,16 @@ impl Swarm for FakeService {
         _: Request<v1::KeyStatusRequest>,
     ) -> RpcResult<Self::WatchKeysStream> {
         let statuses = self.state().keys.clone().into_iter();
-        let statuses = statuses.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
-        answer(Box::pin(stream::iter(statuses).chain(stream::pending())))
+        let statuses =
+            statuses.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
+        respond(Box::pin(stream::iter(statuses).chain(stream::pending())))
     }
 
     async fn join_tokens(
         &self,
         _: Request<v1::JoinTokensRequest>,
     ) -> RpcResult<v1::JoinTokensResponse> {
-        answer(v1::JoinTokensResponse {
+        respond(v1::JoinTokensResponse {
             worker: "SWMTKN-1-w".to_owned(),
             manager: "SWMTKN-1-m".to_owned(),
             advertise_addr: "127.0.0.1:2377".to_owned(),
@@ -368,7 +369,7 @@ impl Nodes for FakeService {
             engine_labels: [("rack".to_owned(), "7".to_owned())].into(),
             ..v1::Node::default()
         };
-        answer(v1::ListNodesResponse { nodes: vec![node], self_id: NODE.to_owned(), index: 1 })
+        respond(v1::ListNodesResponse { nodes: vec![node], self_id: NODE.to_owned(), index: 1 })
     }
 
     async fn inspect(
@@ -388,7 +389,7 @@ impl Nodes for FakeService {
             state: v1::NodeState::Ready.into(),
             ..v1::Node::default()
         };
-        answer(v1::InspectNodeResponse { node: Some(node), index: 1 })
+        respond(v1::InspectNodeResponse { node: Some(node), index: 1 })
     }
 
     async fn confirm(
@@ -397,11 +398,11 @@ impl Nodes for FakeService {
     ) -> RpcResult<v1::ChangeResponse> {
         let v1::ConfirmNodeRequest { reference, hostname, .. } = request.into_inner();
         assert_eq!((reference.as_str(), hostname.as_str()), (NODE, "hand"));
-        answer(v1::ChangeResponse { index: 1 })
+        respond(v1::ChangeResponse { index: 1 })
     }
 
     async fn renew(&self, _: Request<v1::RenewNodeRequest>) -> RpcResult<v1::ChangeResponse> {
-        answer(v1::ChangeResponse { index: 1 })
+        respond(v1::ChangeResponse { index: 1 })
     }
 
     async fn reenroll(
@@ -414,7 +415,7 @@ impl Nodes for FakeService {
             ("hand", 86_400) => "SWMTKN-1-again".to_owned(),
             _ => return Err(Status::not_found(format!("node {reference} not found"))),
         };
-        answer(v1::ReenrollNodeResponse {
+        respond(v1::ReenrollNodeResponse {
             node_id: NODE.to_owned(),
             rejoin_deadline: 0,
             token,
@@ -428,7 +429,7 @@ impl Nodes for FakeService {
         request: Request<v1::UpdateNodeRequest>,
     ) -> RpcResult<v1::ChangeResponse> {
         self.state().node_updates.push(request.into_inner());
-        answer(v1::ChangeResponse { index: 2 })
+        respond(v1::ChangeResponse { index: 2 })
     }
 
     async fn remove(
@@ -440,6 +441,6 @@ impl Nodes for FakeService {
             let text = format!("node {reference} is not down and can't be removed");
             return Err(Status::failed_precondition(text));
         }
-        answer(v1::ChangeResponse { index: 2 })
+        respond(v1::ChangeResponse { index: 2 })
     }
 }

@@ -19,7 +19,7 @@ type Page = (&'static str, u16, &'static str);
 /// The request line and headers of each request received.
 type RequestLog = Arc<Mutex<Vec<String>>>;
 
-fn answer(mut stream: impl Read + Write, pages: &[Page], requests: &RequestLog) {
+fn respond(mut stream: impl Read + Write, pages: &[Page], requests: &RequestLog) {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count == 1) {
@@ -43,7 +43,7 @@ fn serve(pages: &'static [Page]) -> (String, RequestLog) {
     let requests = RequestLog::default();
     let server_log = Arc::clone(&requests);
     thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| answer(stream, pages, &server_log));
+        listener.incoming().flatten().for_each(|stream| respond(stream, pages, &server_log));
     });
     (address, requests)
 }
@@ -186,11 +186,12 @@ fn docker_dry_run_sends_only_get_requests() {
     let listener = UnixListener::bind(scratch.path("docker.sock")).unwrap();
     let server_log = Arc::clone(&requests);
     thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| answer(stream, SWARM, &server_log));
+        listener.incoming().flatten().for_each(|stream| respond(stream, SWARM, &server_log));
     });
     let socket = format!("unix://{}", scratch.path("docker.sock").display());
     let import = |args: &[&str]| {
-        let base_args = ["import", "docker", "--dry-run", "--docker-host", &socket, "--format", LINES];
+        let base_args =
+            ["import", "docker", "--dry-run", "--docker-host", &socket, "--format", LINES];
         fake.run(&[&base_args[..], args].concat(), b"")
     };
     let full_report = "config web|web|new|\nsecret api|api|new|\nsecret db|db|new|\n";

@@ -22,7 +22,10 @@ fn join_reads_token_from_flag_or_stdin() {
 fn missing_or_oversized_token_is_rejected_locally() {
     let fake = Fake::start();
     let no_token = fake.run(&["swarm", "join", "10.0.0.1:2377"], b"");
-    assert!(no_token.code == Some(1) && no_token.stderr.contains("a join token is required"), "{no_token:?}");
+    assert!(
+        no_token.code == Some(1) && no_token.stderr.contains("a join token is required"),
+        "{no_token:?}"
+    );
     let too_long = fake.run(&["swarm", "join", "--token", "-", "10.0.0.1:2377"], &[b'a'; 5_000]);
     assert!(
         too_long.code == Some(1) && too_long.stderr.contains("token on standard input is too long"),
@@ -154,7 +157,10 @@ fn node_inspect_matches_docker_format() {
     let run = fake.run(&["node", "inspect", "--pretty", "host", "nobody", "hand"], b"");
     let (manager, worker) =
         run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");
-    assert!(manager.contains("Hostname:           host\n") && manager.contains("manager"), "{manager}");
+    assert!(
+        manager.contains("Hostname:           host\n") && manager.contains("manager"),
+        "{manager}"
+    );
     assert!(worker.contains("Hostname:           hand\n") && worker.contains("worker"), "{worker}");
     assert_eq!(run.stderr, "Error response from daemon: node nobody not found\n");
 }

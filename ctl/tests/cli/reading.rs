@@ -52,7 +52,9 @@ fn read_to_terminal_requires_show() {
         script.args(["-qec", &line, "/dev/null"]);
         run(script, b"").stdout
     };
-    assert!(terminal_output("").starts_with("refusing to print a secret to the terminal; add --show"));
+    assert!(
+        terminal_output("").starts_with("refusing to print a secret to the terminal; add --show")
+    );
     assert_eq!(terminal_output("--show"), "horse [2J\r\n");
 }
 
@@ -142,7 +144,8 @@ fn export_round_trips_through_age_tar_and_import() {
     let destination = Fake::start();
     destination.stdout_of(&["import", "dir", dir.to_str().unwrap()], b"");
     let state = destination.state();
-    let imported = state.secrets.iter().map(|(name, secret)| (name.as_str(), &secret.values[&1][..]));
+    let imported =
+        state.secrets.iter().map(|(name, secret)| (name.as_str(), &secret.values[&1][..]));
     assert!(imported.eq(values));
 }
 

@@ -14,7 +14,7 @@ use crate::support::{Run, Scratch, coffer, install, run, run_at};
 /// The UID of an unprivileged user.
 const NOBODY: u32 = 65_534;
 
-fn refused(args: &[&str]) -> Run {
+fn run_without_daemon(args: &[&str]) -> Run {
     let scratch = Scratch::new();
     run_at(&scratch.path("none.sock"), args, b"")
 }
@@ -22,7 +22,7 @@ fn refused(args: &[&str]) -> Run {
 /// Asserts that each command fails to parse, prints its usage and exits with 125.
 fn assert_not_parsed(table: &[(&[&str], &str)]) {
     for (args, expected) in table {
-        let run = refused(args);
+        let run = run_without_daemon(args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(expected), "{args:?}: {}", run.stderr);
         assert!(run.stderr.contains("Usage:"), "{args:?}: {}", run.stderr);
@@ -151,7 +151,7 @@ fn help_and_version_exit_successfully() {
         (&["dev", "--help"], "--exit"),
         (&["config", "rotate", "--help"], "coffer config rotate nginx ./nginx.conf"),
     ] {
-        let run = refused(args);
+        let run = run_without_daemon(args);
         assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
         assert!(run.stdout.contains(expected), "{args:?}: {}", run.stdout);
     }
@@ -174,7 +174,7 @@ fn bare_command_group_lists_subcommands() {
             let usage = format!("Usage: {command_line} [OPTIONS] <COMMAND>\n\n{heading}:\n");
             assert!(run.stdout.contains(&usage), "{args:?}: {}", run.stdout);
         }
-        let run = refused(args);
+        let run = run_without_daemon(args);
         assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "-H and {args:?}");
         assert!(run.stdout.contains(&format!("Usage: {command_line} [OPTIONS]")), "{}", run.stdout);
     }
@@ -184,7 +184,7 @@ fn bare_command_group_lists_subcommands() {
 /// daemon.
 fn assert_refused(table: &[(&[&str], &str)]) {
     for (args, expected) in table {
-        let run = refused(args);
+        let run = run_without_daemon(args);
         let expected =
             Run { code: Some(1), stdout: String::new(), stderr: format!("{expected}\n") };
         assert_eq!(run, expected, "{args:?}");
@@ -211,7 +211,10 @@ fn invalid_secret_values_are_rejected() {
             "error reading from nofile: open nofile: no such file or directory",
         ),
         (&["secret", "create", "a", "-"], "error reading from STDIN: data is empty"),
-        (&["secret", "create", "a", &empty_file], &format!("error reading from {empty_file}: data is empty")),
+        (
+            &["secret", "create", "a", &empty_file],
+            &format!("error reading from {empty_file}: data is empty"),
+        ),
         (
             &["secret", "rotate", "a", &dir],
             &format!("error reading from {dir}: read {dir}: is a directory"),

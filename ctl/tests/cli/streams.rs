@@ -85,11 +85,16 @@ fn time_range_filters_events_and_warns_about_gaps() {
     // Events are one minute apart, starting at 2020-09-13T12:26:40Z.
     let timestamp = |minutes: i64| (1_600_000_000 + 60 * minutes) * 1_000_000_000;
     let offsets = [(1, 0), (2, 1), (3, 2), (4, 3)];
-    let events = offsets
-        .map(|(index, minutes)| v1::Event { at: timestamp(minutes), ..event(index, "node", "update") });
+    let events = offsets.map(|(index, minutes)| v1::Event {
+        at: timestamp(minutes),
+        ..event(index, "node", "update")
+    });
     let fake = with_events(&events, true);
     let events_since = |since: &str, extra_args: &[&str]| {
-        fake.run(&[&["events", "--format", "{{.Index}}", "--since", since], extra_args].concat(), b"")
+        fake.run(
+            &[&["events", "--format", "{{.Index}}", "--since", since], extra_args].concat(),
+            b"",
+        )
     };
     let second_time = "2020-09-13T12:27:40Z";
     let third_time = "2020-09-13T12:28:40Z";

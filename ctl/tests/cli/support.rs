@@ -32,7 +32,11 @@ pub(crate) fn run(mut command: Command, input: &[u8]) -> Run {
     drop(stdin);
     let output = child.wait_with_output().expect("wait for the command");
     let to_text = |bytes| String::from_utf8(bytes).expect("the output should be UTF-8");
-    Run { code: output.status.code(), stdout: to_text(output.stdout), stderr: to_text(output.stderr) }
+    Run {
+        code: output.status.code(),
+        stdout: to_text(output.stdout),
+        stderr: to_text(output.stderr),
+    }
 }
 
 /// Runs `coffer -H unix://SOCKET ARGS`.

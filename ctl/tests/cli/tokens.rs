@@ -29,7 +29,9 @@ fn token_create_prints_join_command_or_bare_token() {
 #[test]
 fn tokens_are_listed_newest_first_without_secrets() {
     let fake = Fake::start();
-    let ls = |extra_args: &[&str]| fake.run(&[&["cluster", "join-token", "ls"][..], extra_args].concat(), b"");
+    let ls = |extra_args: &[&str]| {
+        fake.run(&[&["cluster", "join-token", "ls"][..], extra_args].concat(), b"")
+    };
     assert_eq!(ls(&["-q"]), printed("tok2\ntok1\n"));
     let format = "{{.ID}} {{.Role}} {{.Status}} {{.Uses}} {{.Expires}}";
     let rows = "tok2 worker used up 2/2 never\ntok1 manager good 0 never\n";

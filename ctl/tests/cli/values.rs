@@ -81,7 +81,8 @@ fn from_dir_creates_one_object_per_regular_file() {
     symlink("a-key", scratch.path("link")).unwrap();
     let dir = scratch.path("").display().to_string();
     for class in CLASSES {
-        let create_args = [class, "create", "--from-dir", &dir, "-l", "x=y", "--version-limit", "3"];
+        let create_args =
+            [class, "create", "--from-dir", &dir, "-l", "x=y", "--version-limit", "3"];
         let ids = "0000000000000000000000000\n0000000000000000000000001\n";
         assert_eq!(fake.run(&create_args, b""), printed(ids), "{class}");
     }
@@ -109,7 +110,7 @@ fn from_dir_is_atomic() {
 }
 
 /// Creates a directory with files of the given sizes.
-fn folder_of(scratch: &Scratch, name: &str, sizes: &[usize]) -> String {
+fn dir_with_files(scratch: &Scratch, name: &str, sizes: &[usize]) -> String {
     fs::create_dir(scratch.path(name)).expect("create the directory");
     for (number, size) in sizes.iter().enumerate() {
         scratch.file(&format!("{name}/{number}"), &vec![b'x'; *size]);
@@ -123,9 +124,12 @@ fn from_dir_rejects_missing_or_empty_input() {
     let scratch = Scratch::new();
     let missing_dir = scratch.path("none").display().to_string();
     let [empty_dir, with_empty_file] = [("empty", &[][..]), ("hole", &[5, 0])]
-        .map(|(name, sizes)| folder_of(&scratch, name, sizes));
+        .map(|(name, sizes)| dir_with_files(&scratch, name, sizes));
     for (dir, expected) in [
-        (&missing_dir, format!("cannot read the directory {missing_dir}: no such file or directory\n")),
+        (
+            &missing_dir,
+            format!("cannot read the directory {missing_dir}: no such file or directory\n"),
+        ),
         (&empty_dir, format!("{empty_dir} contains no regular files\n")),
         (&with_empty_file, format!("error reading from {with_empty_file}/1: data is empty\n")),
     ] {
@@ -139,14 +143,14 @@ fn from_dir_rejects_missing_or_empty_input() {
 fn oversized_directory_error_includes_size() {
     let fake = Fake::start();
     let scratch = Scratch::new();
-    let large_dir = folder_of(&scratch, "large", &[500_000; 9]);
+    let large_dir = dir_with_files(&scratch, "large", &[500_000; 9]);
     let text = format!(
         "the files in {large_dir} total 4500000 bytes, but the limit per request is 4194304 (4 MiB); nothing was created\n"
     );
     let run = fake.run(&["secret", "create", "--from-dir", &large_dir], b"");
     assert_eq!(run, failed("", &text));
     // The values alone fill the request exactly, leaving no room for names and framing.
-    let full_dir = folder_of(&scratch, "close", &[&[500_000; 8][..], &[194_304]].concat());
+    let full_dir = dir_with_files(&scratch, "close", &[&[500_000; 8][..], &[194_304]].concat());
     let text = "the request is 4194439 bytes, but the limit is 4194304 (4 MiB); nothing was sent. Split the values across several commands\n";
     let run = fake.run(&["secret", "create", "--from-dir", &full_dir], b"");
     assert_eq!(run, failed("", text));
@@ -270,9 +274,15 @@ fn generated_password_is_never_printed() {
     let state = fake.state();
     let histories = ["a", "b"].map(|name| &state.secrets[name].values);
     let passwords: Vec<_> = histories.into_iter().flat_map(|versions| versions.values()).collect();
-    assert_eq!(passwords.iter().map(|password| password.len()).collect::<Vec<_>>(), [32, 40, 32, 40]);
+    assert_eq!(
+        passwords.iter().map(|password| password.len()).collect::<Vec<_>>(),
+        [32, 40, 32, 40]
+    );
     assert!(passwords.iter().all(|password| password.iter().all(u8::is_ascii_alphanumeric)));
-    assert!(passwords[0] != passwords[2] && passwords[1] != passwords[3], "the passwords should differ");
+    assert!(
+        passwords[0] != passwords[2] && passwords[1] != passwords[3],
+        "the passwords should differ"
+    );
 }
 
 #[test]

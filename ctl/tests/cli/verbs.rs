@@ -72,7 +72,9 @@ fn autolock_output_matches_docker() {
         )
     };
     let init = fake.run(&["swarm", "init", "--autolock"], b"");
-    assert!(init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock_hint("SWMKEY-1-k"))));
+    assert!(
+        init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock_hint("SWMKEY-1-k")))
+    );
     let enabled = fake.run(&["swarm", "update", "--autolock=true"], b"");
     assert_eq!(enabled.stdout, format!("Swarm updated.\n{}", unlock_hint("SWMKEY-1-k")));
     assert!(
@@ -83,7 +85,8 @@ fn autolock_output_matches_docker() {
     let disabled = fake.run(&["swarm", "update", "--autolock=false"], b"");
     assert_eq!(disabled, printed("Swarm updated.\n"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "-q"], b""), printed("SWMKEY-1-k\n"));
-    let rotated = format!("Successfully rotated manager unlock key.\n\n{}", unlock_hint("SWMKEY-1-new"));
+    let rotated =
+        format!("Successfully rotated manager unlock key.\n\n{}", unlock_hint("SWMKEY-1-new"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "--rotate"], b""), printed(&rotated));
     let not_locked = failed("", "Error: swarm is not locked\n");
     assert_eq!(fake.run(&["swarm", "unlock"], b"SWMKEY-1-k\n"), not_locked);
@@ -195,7 +198,11 @@ fn secret_in_environment_defaults_to_restart_on_rotation() {
     ] {
         let create_args = ["service", "create", "-d", "--name", name, "--secret", secret];
         let run = fake.run(&[&create_args[..], extra_args, &["--", "true"]].concat(), b"");
-        assert_eq!((run.code, variable_and_mode(name)), (Some(0), ("DB".to_owned(), mode)), "{run:?}");
+        assert_eq!(
+            (run.code, variable_and_mode(name)),
+            (Some(0), ("DB".to_owned(), mode)),
+            "{run:?}"
+        );
     }
     fake.run(&["service", "create", "-d", "--name", "plain", "--", "true"], b"");
     assert_eq!(variable_and_mode("plain"), (String::new(), 0));
@@ -211,7 +218,8 @@ fn env_flags_override_env_files() {
     let file = scratch.file("env", text.as_bytes());
     let create = |name, file: &Path| {
         let file = file.to_str().unwrap();
-        let create_args = ["service", "create", "-d", "--name", name, "-e", "C=4", "--env-file", file];
+        let create_args =
+            ["service", "create", "-d", "--name", name, "-e", "C=4", "--env-file", file];
         fake.run(&[&create_args[..], &["--", "true"]].concat(), b"")
     };
     assert_eq!(create("web", &file).code, Some(0));
@@ -240,7 +248,8 @@ fn version_suffix_is_sent_in_grant() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "db", "-"], b"v");
     let grants = ["--secret", "db@3", "--secret", "source=DB@blue,target=pw"];
-    let create_args = [&["service", "create", "-d", "--name", "web"][..], &grants, &["true"]].concat();
+    let create_args =
+        [&["service", "create", "-d", "--name", "web"][..], &grants, &["true"]].concat();
     assert_eq!(fake.run(&create_args, b"").code, Some(0));
     let state = fake.state();
     let grants = &state.services["web"].spec.as_ref().unwrap().grants;
@@ -348,7 +357,8 @@ fn service_can_be_updated_scaled_and_rolled_back() {
     fake.run(&[&create_args[..], &extra_args].concat(), b"");
     let spec = || fake.state().services["web"].spec.clone().unwrap();
     let update_args = ["service", "update", "-d", "--env-rm", "A", "--env-add", "B=3", "--force"];
-    let extra_args = ["--secret-add", "source=new,target=pw", "--constraint-rm", "node.role == manager"];
+    let extra_args =
+        ["--secret-add", "source=new,target=pw", "--constraint-rm", "node.role == manager"];
     let command = ["--update-max-failure-ratio", "0.25", "web", "--", "sleep", "1"];
     let run = fake.run(&[&update_args[..], &extra_args, &command].concat(), b"");
     assert_eq!(run, printed("web\n"));

@@ -13,14 +13,18 @@ fn volume_can_be_created_updated_listed_and_removed() {
         fake.run(&["secret", "create", name, "-"], b"v");
     }
     let create_args = ["volume", "create", "-d", "shop", "--secret", "db-password"];
-    let run = fake.run(&[&create_args[..], &["--constraint", "node.labels.tier==web"]].concat(), b"");
+    let run =
+        fake.run(&[&create_args[..], &["--constraint", "node.labels.tier==web"]].concat(), b"");
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
     let expected = format!("shop\nTo use it: docker service create --mount {mount} IMAGE\n");
     assert_eq!(run, printed(&expected));
     let spec = || fake.state().services["shop"].spec.clone().unwrap();
     let initial = spec();
     assert!(initial.is_global && initial.labels.contains_key("coffer.volume"), "{initial:?}");
-    assert_eq!((initial.command.join(" ").as_str(), initial.constraints.len()), ("sleep infinity", 1));
+    assert_eq!(
+        (initial.command.join(" ").as_str(), initial.constraints.len()),
+        ("sleep infinity", 1)
+    );
     let list = || fake.run(&["volume", "ls", "--format", "{{.Name}}: {{.Secrets}}"], b"");
     assert_eq!(list(), printed("shop: db-password\n"));
     let update_args = ["volume", "update", "-d", "--secret-rm", "db-password", "--secret-add"];

@@ -33,8 +33,8 @@ impl Caller {
 pub(crate) struct Gate {
     tree: RwLock<Tree>,
     retries: Mutex<OpenRetries>,
-    opens: Arc<dyn OpenObserver>,
-    pending: Arc<InvalidationQueue>,
+    observer: Arc<dyn OpenObserver>,
+    invalidations: Arc<InvalidationQueue>,
 }
 
 impl Gate {
@@ -43,7 +43,7 @@ impl Gate {
         observer: Arc<dyn OpenObserver>,
         invalidations: Arc<InvalidationQueue>,
     ) -> Self {
-        Self { tree: RwLock::new(tree), retries: Mutex::default(), opens: observer, pending: invalidations }
+        Self { tree: RwLock::new(tree), retries: Mutex::default(), observer, invalidations }
     }
 
     /// Locks the tree for reading.
@@ -83,7 +83,7 @@ impl Gate {
         let previous_pin = match result {
             Ok(entry) if entry.attributes.is_directory => None,
             Ok(entry) => self.retries.lock().hold(caller.tid, entry.attributes.ino, now),
-            Err(_) => held(self.retries.lock().forget(caller.tid)),
+            Err(_) => pinned_node(self.retries.lock().forget(caller.tid)),
         };
         self.release_all(previous_pin);
         result
@@ -93,10 +93,10 @@ impl Gate {
     /// the open is denied.
     pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), FsError> {
         let retry = self.retries.lock().forget(caller.tid);
-        let is_pinned = held(retry) == Some(ino);
-        let result = self.open_held(caller, ino, is_pinned);
+        let is_pinned = pinned_node(retry) == Some(ino);
+        let result = self.open_pinned(caller, ino, is_pinned);
         if result.is_err() || !is_pinned {
-            self.release_all(held(retry));
+            self.release_all(pinned_node(retry));
         }
         // Track only one retry. A thread that gets `ESTALE` on its retry did not look the name up
         // again.
@@ -113,19 +113,19 @@ impl Gate {
         result
     }
 
-    fn open_held(&self, caller: Caller, ino: Ino, is_pinned: bool) -> Result<(), FsError> {
+    fn open_pinned(&self, caller: Caller, ino: Ino, is_pinned: bool) -> Result<(), FsError> {
         let target = self.tree().open_target(ino, is_pinned)?;
-        let outcome = outcome(target.admitted.as_ref(), caller);
+        let outcome = outcome(target.scope.as_ref(), caller);
         if outcome != OpenOutcome::Admitted {
             // Access is denied whether or not the record is stored.
-            audit::notify(self.opens.as_ref(), record(target, caller, outcome));
+            audit::notify(self.observer.as_ref(), record(target, caller, outcome));
             return Err(FsError::AccessDenied);
         }
         if !is_pinned {
             // If the version was superseded in the meantime, the kernel retries with the new one.
             self.tree_mut().open(ino)?;
         }
-        match audit::notify(self.opens.as_ref(), record(target, caller, outcome)) {
+        match audit::notify(self.observer.as_ref(), record(target, caller, outcome)) {
             Recorded::Kept => Ok(()),
             Recorded::Lost => {
                 if !is_pinned {
@@ -159,18 +159,18 @@ impl Gate {
     /// Decrements a node's open count. Another thread drops any pages left by a private mapping.
     pub(crate) fn release(&self, ino: Ino) {
         if self.tree_mut().release(ino) {
-            self.pending.add(ino);
+            self.invalidations.add(ino);
         }
     }
 
     /// Passes the poll handles of all waiting processes to the [`OpenObserver`].
     pub(crate) fn waiting(&self, waiters: &[u64]) -> bool {
-        self.opens.waiting(waiters)
+        self.observer.waiting(waiters)
     }
 
     /// Stops the notification thread once the server has shut down.
     pub(crate) fn close(&self) {
-        self.pending.close();
+        self.invalidations.close();
     }
 
     /// Lists a directory, if the caller is allowed to open its files.
@@ -185,7 +185,7 @@ impl Gate {
     }
 }
 
-fn held(retry: Option<RetryState>) -> Option<Ino> {
+fn pinned_node(retry: Option<RetryState>) -> Option<Ino> {
     match retry {
         Some(RetryState::Pinned(ino)) => Some(ino),
         Some(RetryState::Stale) | None => None,

@@ -48,7 +48,7 @@ impl OpenRetries {
 
     /// Records the node pinned for a thread, and returns the previously pinned node.
     pub(crate) fn hold(&mut self, tid: u32, ino: Ino, now: Instant) -> Option<Ino> {
-        held(self.threads.insert(tid, (RetryState::Pinned(ino), now)))
+        pinned_node(self.threads.insert(tid, (RetryState::Pinned(ino), now)))
     }
 
     /// Stops tracking a thread after its open or a failed lookup, and returns its state. The caller
@@ -60,11 +60,11 @@ impl OpenRetries {
     /// Removes the threads that did not retry in time, and returns their pinned nodes.
     pub(crate) fn sweep(&mut self, now: Instant) -> Vec<Ino> {
         let expired = self.threads.extract_if(.., |_, (_, since)| is_expired(*since, now));
-        expired.filter_map(|(_, entry)| held(Some(entry))).collect()
+        expired.filter_map(|(_, entry)| pinned_node(Some(entry))).collect()
     }
 }
 
-fn held(entry: Option<(RetryState, Instant)>) -> Option<Ino> {
+fn pinned_node(entry: Option<(RetryState, Instant)>) -> Option<Ino> {
     match entry {
         Some((RetryState::Pinned(ino), _)) => Some(ino),
         Some((RetryState::Stale, _)) | None => None,

@@ -17,7 +17,7 @@ const FAIR_SHARE: usize = 4;
 struct Watch {
     subtree: SubtreeId,
     /// The subtree's change count at the time of this descriptor's last read.
-    seen: u64,
+    seen_changes: u64,
     text: Arc<str>,
     /// The kernel's poll handle, once the descriptor has been polled.
     waiter: Option<u64>,
@@ -27,7 +27,7 @@ struct Watch {
 
 impl Watch {
     fn of(subtree: SubtreeId, seen_changes: u64) -> Self {
-        Self { subtree, seen: seen_changes, text: "".into(), waiter: None, is_reported: false }
+        Self { subtree, seen_changes, text: "".into(), waiter: None, is_reported: false }
     }
 }
 
@@ -68,7 +68,7 @@ impl Watches {
         }
         let (seen_changes, text) = snapshot();
         let watch = watches.entry(handle).or_insert_with(|| Watch::of(subtree, seen_changes));
-        (watch.seen, watch.text) = (seen_changes, Arc::clone(&text));
+        (watch.seen_changes, watch.text) = (seen_changes, Arc::clone(&text));
         text
     }
 
@@ -90,13 +90,14 @@ impl Watches {
     /// Returns whether a descriptor has unread changes. An unknown descriptor is assumed to have
     /// some.
     pub(crate) fn has_changes(&self, handle: u64, changes: u64) -> bool {
-        self.0.lock().get(&handle).is_none_or(|watch| watch.seen != changes)
+        self.0.lock().get(&handle).is_none_or(|watch| watch.seen_changes != changes)
     }
 
     /// Returns the poll handles for one subtree, or for all of them.
     pub(crate) fn waiters(&self, subtree: Option<SubtreeId>) -> Vec<u64> {
         let watches = self.0.lock();
-        let matching = watches.values().filter(|watch| subtree.is_none_or(|id| watch.subtree == id));
+        let matching =
+            watches.values().filter(|watch| subtree.is_none_or(|id| watch.subtree == id));
         matching.filter_map(|watch| watch.waiter).collect()
     }
 }

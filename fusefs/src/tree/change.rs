@@ -51,9 +51,9 @@ impl Tree {
         let scope = None;
         let leaves = BTreeSet::new();
         let summary = OnceLock::new();
-        let subtree = Subtree { top, events, changes, set, previous, admitted: scope, leaves, summary };
+        let subtree = Subtree { top, events, changes, set, previous, scope, leaves, summary };
         self.subtrees.insert(id, subtree);
-        self.show(id, &files);
+        self.install_files(id, &files);
         Ok(())
     }
 
@@ -80,7 +80,7 @@ impl Tree {
                 self.remove_directories([dropped.directory]);
             }
         }
-        let mut change = Change { attributes: self.show(id, &files), pages: Vec::new() };
+        let mut change = Change { attributes: self.install_files(id, &files), pages: Vec::new() };
         let objects = files.values().map(|file| file.object.as_str()).collect();
         self.retire(id, &objects, &mut change);
         self.revoke_oldest(id, &mut change);
@@ -94,7 +94,7 @@ impl Tree {
         scope: impl Into<AccessScope>,
     ) -> Result<(), NoSuchSubtree> {
         let subtree = self.subtrees.get_mut(&id).ok_or(NoSuchSubtree)?;
-        subtree.admitted = Some(scope.into());
+        subtree.scope = Some(scope.into());
         Ok(())
     }
 
@@ -114,7 +114,8 @@ impl Tree {
             .collect();
         for directory in self.directories.values_mut().filter(|directory| directory.subtree == id) {
             if directory.listing.files().any(|ino| revoked.contains(&ino)) {
-                directory.listing = Arc::new(directory.listing.only(|ino| !revoked.contains(&ino)));
+                directory.listing =
+                    Arc::new(directory.listing.filter_files(|ino| !revoked.contains(&ino)));
             }
         }
         for ino in revoked {
@@ -164,7 +165,7 @@ impl Tree {
 
     /// Adds the files to both the top-level directory and their revision's directory. Returns the
     /// existing nodes whose attributes changed.
-    fn show(&mut self, id: SubtreeId, files: &Files) -> Vec<Ino> {
+    fn install_files(&mut self, id: SubtreeId, files: &Files) -> Vec<Ino> {
         let Some(subtree) = self.subtrees.get_mut(&id) else { return Vec::new() };
         subtree.summary.take();
         let top = subtree.top;
@@ -172,7 +173,13 @@ impl Tree {
         let mut changed = Vec::new();
         let all_files = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
         self.fill(top, id, LeafLocation::Top, all_files(), &mut changed);
-        self.fill(set.directory, id, LeafLocation::Set { digest: set.digest }, all_files(), &mut changed);
+        self.fill(
+            set.directory,
+            id,
+            LeafLocation::Set { digest: set.digest },
+            all_files(),
+            &mut changed,
+        );
         changed
     }
 
@@ -188,7 +195,8 @@ impl Tree {
         changed: &mut Vec<Ino>,
     ) {
         let modified_ns = files.iter().map(|(_, file)| file.modified_ns).max().unwrap_or(0);
-        let old_listing = self.directories.get(&directory).map(|existing| Arc::clone(&existing.listing));
+        let old_listing =
+            self.directories.get(&directory).map(|existing| Arc::clone(&existing.listing));
         // A new directory is not cached yet, so it needs no invalidation.
         changed.extend(old_listing.as_ref().map(|_| directory));
         let old_listing = old_listing.unwrap_or_default();
@@ -235,7 +243,7 @@ impl Tree {
         changed: &mut Vec<Ino>,
     ) -> Ino {
         let identity = LeafIdentity {
-            place: location,
+            location,
             name: file.name.clone(),
             object: file.object.clone(),
             version: file.version,
@@ -277,7 +285,8 @@ impl Tree {
         for ino in self.directories_below(subtree.previous.map(|previous| previous.directory)) {
             let Some(directory) = self.directories.get_mut(&ino) else { continue };
             let leaves = &self.leaves;
-            let remaining = directory.listing.only(|ino| leaves.get(&ino).is_some_and(is_granted));
+            let remaining =
+                directory.listing.filter_files(|ino| leaves.get(&ino).is_some_and(is_granted));
             directory.listing = Arc::new(remaining);
         }
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
@@ -304,7 +313,9 @@ impl Tree {
         subtree.into_iter().flat_map(|subtree| &subtree.leaves).filter_map(move |ino| {
             let leaf = self.leaves.get(ino)?;
             match leaf.state {
-                LeafState::Superseded(_, superseded_at) if superseded_at < changes => Some((superseded_at, *ino, leaf.size())),
+                LeafState::Superseded(_, superseded_at) if superseded_at < changes => {
+                    Some((superseded_at, *ino, leaf.size()))
+                }
                 LeafState::Superseded(..) | LeafState::Current(_) | LeafState::Revoked => None,
             }
         })
@@ -347,7 +358,7 @@ impl Tree {
     pub(super) fn remove_leaf(&mut self, id: SubtreeId, ino: Ino) {
         let removed = self.leaves.remove(&ino);
         if let Some(attributes) = removed.and_then(|leaf| leaf.attributes(ino)) {
-            self.former.add(id, attributes);
+            self.superseded.add(id, attributes);
         }
         if let Some(subtree) = self.subtrees.get_mut(&id) {
             subtree.leaves.remove(&ino);
@@ -356,7 +367,7 @@ impl Tree {
 
     /// Returns the ID of an identical existing leaf, or else a free ID.
     fn claim_leaf(&self, id: SubtreeId, identity: &LeafIdentity) -> Ino {
-        let (domain, digest) = match identity.place {
+        let (domain, digest) = match identity.location {
             LeafLocation::Top => (Domain::TopFile, 0),
             LeafLocation::Set { digest } => (Domain::SetFile, digest),
         };

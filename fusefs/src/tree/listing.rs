@@ -39,7 +39,7 @@ impl Listing {
     }
 
     /// Returns a copy with all directories, but only the files that match `keep`.
-    pub(super) fn only(&self, keep: impl Fn(Ino) -> bool) -> Self {
+    pub(super) fn filter_files(&self, keep: impl Fn(Ino) -> bool) -> Self {
         Self::of(self.iter().filter(|entry| entry.is_directory || keep(entry.ino)).cloned())
     }
 }

@@ -71,7 +71,7 @@ struct OpenDescriptor {
 
 #[derive(Default)]
 struct World {
-    held: Vec<OpenDescriptor>,
+    descriptors: Vec<OpenDescriptor>,
 }
 
 impl World {
@@ -88,10 +88,10 @@ impl World {
             }
             TreeOperation::Withdraw { subtree } => drop(tree.withdraw(id(subtree))),
             TreeOperation::Open { subtree, name, through_set } => {
-                self.held.extend(open(tree, id(subtree), name, through_set));
+                self.descriptors.extend(open(tree, id(subtree), name, through_set));
             }
-            TreeOperation::Release { which: index } if index < self.held.len() => {
-                tree.release(self.held.swap_remove(index).ino);
+            TreeOperation::Release { which: index } if index < self.descriptors.len() => {
+                tree.release(self.descriptors.swap_remove(index).ino);
             }
             TreeOperation::Release { .. } => {}
         }
@@ -103,7 +103,8 @@ fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<O
     if through_set {
         directory = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap().attributes.ino;
     }
-    let lookup_child = |ino, part: &str| Some(tree.lookup(ino, part.as_bytes()).ok()?.attributes.ino);
+    let lookup_child =
+        |ino, part: &str| Some(tree.lookup(ino, part.as_bytes()).ok()?.attributes.ino);
     let ino = NAMES[usize::from(name)].split('/').try_fold(directory, lookup_child);
     let ino = ino.filter(|ino| tree.is_file(*ino))?;
     tree.open(ino).unwrap();
@@ -161,15 +162,15 @@ proptest! {
         let mut world = World::default();
         for operation in steps {
             world.take(&mut tree, operation);
-            assert_descriptors_are_consistent(&tree, &mut world.held);
+            assert_descriptors_are_consistent(&tree, &mut world.descriptors);
             assert_no_leaked_nodes(&tree);
         }
         for id in [id(0), id(1)] {
             tree.withdraw(id);
         }
-        assert_descriptors_are_consistent(&tree, &mut world.held);
-        prop_assert!(world.held.iter().all(|descriptor| descriptor.is_dead));
-        for descriptor in world.held {
+        assert_descriptors_are_consistent(&tree, &mut world.descriptors);
+        prop_assert!(world.descriptors.iter().all(|descriptor| descriptor.is_dead));
+        for descriptor in world.descriptors {
             tree.release(descriptor.ino);
         }
         prop_assert!(tree.leaves.is_empty() && tree.directories.is_empty());

@@ -38,7 +38,7 @@ fn top(tree: &Tree, id: SubtreeId) -> Ino {
     tree.subtree_named(id.segment().as_bytes()).unwrap().attributes.ino
 }
 
-fn at(tree: &Tree, directory: Ino, name: &str) -> Result<Ino, FsError> {
+fn lookup(tree: &Tree, directory: Ino, name: &str) -> Result<Ino, FsError> {
     tree.lookup(directory, name.as_bytes()).map(|entry| entry.attributes.ino)
 }
 
@@ -74,7 +74,7 @@ fn failed_lookups_return_specific_errors() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     let directory = top(&tree, id(1));
-    let leaf = at(&tree, directory, "token").unwrap();
+    let leaf = lookup(&tree, directory, "token").unwrap();
     let long_name = vec![b'n'; 256];
     for (parent, name, expected) in [
         (directory, &b"other"[..], FsError::NoEntry),
@@ -105,7 +105,7 @@ fn root_appears_empty_and_requires_exact_subtree_names() {
 fn read_returns_the_requested_range() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abcdef")]).unwrap();
-    let ino = at(&tree, top(&tree, id(1)), "token").unwrap();
+    let ino = lookup(&tree, top(&tree, id(1)), "token").unwrap();
     for (offset, size, expected) in [
         (0, 1000, &b"abcdef"[..]),
         (2, 3, b"cde"),
@@ -136,9 +136,9 @@ fn same_version_with_different_contents_gets_a_new_node() {
     let render = |inputs_hash, bytes| File { inputs_hash, ..file("app", "s1", 1, bytes) };
     tree.publish(id(1), vec![render(5, b"old")]).unwrap();
     let top = top(&tree, id(1));
-    let before = at(&tree, top, "app").unwrap();
+    let before = lookup(&tree, top, "app").unwrap();
     tree.replace(id(1), vec![render(6, b"new")]).unwrap();
-    let after = at(&tree, top, "app").unwrap();
+    let after = lookup(&tree, top, "app").unwrap();
     assert_ne!(before, after);
     assert_eq!(bytes(&tree, after), Ok(b"new".to_vec()));
 }
@@ -148,7 +148,7 @@ fn rotation_affects_only_new_opens() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"old")]).unwrap();
     let directory = top(&tree, id(1));
-    let old = at(&tree, directory, "token").unwrap();
+    let old = lookup(&tree, directory, "token").unwrap();
     tree.open(old).unwrap();
     tree.replace(id(1), vec![file("token", "s1", 2, b"newer")]).unwrap();
 
@@ -157,7 +157,7 @@ fn rotation_affects_only_new_opens() {
     assert_eq!(tree.open(old), Err(FsError::Stale));
     assert_eq!(bytes(&tree, old), Ok(b"old".to_vec()));
     assert_eq!(tree.attributes(old).map(|attributes| attributes.size), Ok(3));
-    let new = at(&tree, directory, "token").unwrap();
+    let new = lookup(&tree, directory, "token").unwrap();
     assert_ne!(new, old);
     assert_eq!(bytes(&tree, new), Ok(b"newer".to_vec()));
 
@@ -177,7 +177,7 @@ fn memory_for_old_open_versions_is_limited() {
     let directory = top(&tree, id(1));
     let mut open_inodes = Vec::new();
     for version in 2..=6 {
-        let ino = at(&tree, directory, "token").unwrap();
+        let ino = lookup(&tree, directory, "token").unwrap();
         tree.open(ino).unwrap();
         open_inodes.push(ino);
         let change = tree.replace(id(1), vec![file("token", "s1", version, &half_limit)]).unwrap();
@@ -197,11 +197,11 @@ fn restored_version_gets_its_original_node_id() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"one")]).unwrap();
     let directory = top(&tree, id(1));
-    let first = at(&tree, directory, "token").unwrap();
+    let first = lookup(&tree, directory, "token").unwrap();
     for (version, value) in [(2, b"two"), (1, b"one")] {
         tree.replace(id(1), vec![file("token", "s1", version, value)]).unwrap();
     }
-    assert_eq!(at(&tree, directory, "token"), Ok(first));
+    assert_eq!(lookup(&tree, directory, "token"), Ok(first));
     tree.open(first).unwrap();
     assert_eq!(bytes(&tree, first), Ok(b"one".to_vec()));
 }
@@ -210,7 +210,7 @@ fn restored_version_gets_its_original_node_id() {
 fn version_contents_are_immutable() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"one")]).unwrap();
-    let ino = at(&tree, top(&tree, id(1)), "token").unwrap();
+    let ino = lookup(&tree, top(&tree, id(1)), "token").unwrap();
     let mut forged = file("token", "s1", 1, b"forged");
     forged.mode = 0o400;
     let change = tree.replace(id(1), vec![forged]).unwrap();
@@ -224,19 +224,19 @@ fn removing_a_secret_revokes_open_descriptors() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let directory = top(&tree, id(1));
-    let a = at(&tree, directory, "a").unwrap();
-    let b = at(&tree, directory, "b").unwrap();
+    let a = lookup(&tree, directory, "a").unwrap();
+    let b = lookup(&tree, directory, "b").unwrap();
     tree.open(a).unwrap();
     tree.open(b).unwrap();
     let change = tree.replace(id(1), vec![file("b", "s2", 1, b"two")]).unwrap();
     assert!(change.pages.contains(&a));
     assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
     assert_eq!(bytes(&tree, b), Ok(b"two".to_vec()));
-    assert_eq!(at(&tree, directory, "a"), Err(FsError::NoEntry));
+    assert_eq!(lookup(&tree, directory, "a"), Err(FsError::NoEntry));
 
     // Restoring the secret does not make the old descriptor readable again.
     tree.replace(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
-    let restored = at(&tree, directory, "a").unwrap();
+    let restored = lookup(&tree, directory, "a").unwrap();
     assert_ne!(restored, a);
     assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
     assert_eq!(bytes(&tree, restored), Ok(b"one".to_vec()));
@@ -248,7 +248,7 @@ fn withdrawn_subtree_is_inaccessible() {
     tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
     tree.publish(id(2), vec![file("a", "s1", 1, b"one")]).unwrap();
     let directory = top(&tree, id(1));
-    let ino = at(&tree, directory, "a").unwrap();
+    let ino = lookup(&tree, directory, "a").unwrap();
     tree.open(ino).unwrap();
     assert!(tree.withdraw(id(1)).pages.contains(&ino));
     assert_eq!(bytes(&tree, ino), Err(FsError::Revoked));
@@ -259,7 +259,7 @@ fn withdrawn_subtree_is_inaccessible() {
     assert_eq!(tree.listing(directory).err(), Some(FsError::Stale));
     assert_eq!(tree.withdraw(id(1)), Change::default());
 
-    let other = at(&tree, top(&tree, id(2)), "a").unwrap();
+    let other = lookup(&tree, top(&tree, id(2)), "a").unwrap();
     assert_eq!(bytes(&tree, other), Ok(b"one".to_vec()));
     // The last release frees the node that was kept for the descriptor.
     tree.release(ino);
@@ -271,14 +271,14 @@ fn revoking_one_version_keeps_the_others() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s1", 2, b"two")]).unwrap();
     let directory = top(&tree, id(1));
-    let a = at(&tree, directory, "a").unwrap();
-    let b = at(&tree, directory, "b").unwrap();
+    let a = lookup(&tree, directory, "a").unwrap();
+    let b = lookup(&tree, directory, "b").unwrap();
     tree.open(a).unwrap();
     tree.revoke(id(1), "s1", 1);
     assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
-    assert_eq!(at(&tree, directory, "a"), Err(FsError::NoEntry));
-    let set = at(&tree, directory, SET_DIRECTORY).unwrap();
-    assert_eq!(at(&tree, set, "a"), Err(FsError::NoEntry));
+    assert_eq!(lookup(&tree, directory, "a"), Err(FsError::NoEntry));
+    let set = lookup(&tree, directory, SET_DIRECTORY).unwrap();
+    assert_eq!(lookup(&tree, set, "a"), Err(FsError::NoEntry));
     assert_eq!(bytes(&tree, b), Ok(b"two".to_vec()));
 }
 
@@ -295,24 +295,24 @@ fn data_directory_holds_a_single_revision() {
     assert!(!entry.cacheable, "a path through ..data must reach the newest revision");
     let first = entry.attributes.ino;
     tree.replace(id(1), files(2)).unwrap();
-    let second = at(&tree, directory, SET_DIRECTORY).unwrap();
+    let second = lookup(&tree, directory, SET_DIRECTORY).unwrap();
     assert_ne!(first, second);
 
     // A process in the previous revision's directory still gets that revision's complete set.
     for (set, expected) in [(first, b"1"), (second, b"2")] {
         for name in ["cert", "key"] {
-            let ino = at(&tree, set, name).unwrap();
+            let ino = lookup(&tree, set, name).unwrap();
             assert_eq!(tree.open(ino), Ok(()), "{name}");
             assert_eq!(bytes(&tree, ino), Ok(expected.to_vec()), "{name}");
         }
     }
     // After two changes the revision is gone, but open descriptors can still read it.
-    let open_cert = at(&tree, first, "cert").unwrap();
+    let open_cert = lookup(&tree, first, "cert").unwrap();
     tree.replace(id(1), files(3)).unwrap();
-    assert_eq!(at(&tree, first, "cert"), Err(FsError::NoEntry));
+    assert_eq!(lookup(&tree, first, "cert"), Err(FsError::NoEntry));
     assert_eq!(tree.open(open_cert), Err(FsError::Stale));
     assert_eq!(bytes(&tree, open_cert), Ok(b"1".to_vec()));
-    assert_eq!(at(&tree, second, SET_DIRECTORY), Err(FsError::NoEntry));
+    assert_eq!(lookup(&tree, second, SET_DIRECTORY), Err(FsError::NoEntry));
 }
 
 #[test]
@@ -320,10 +320,10 @@ fn previous_revision_hides_removed_secrets() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let directory = top(&tree, id(1));
-    let set = at(&tree, directory, SET_DIRECTORY).unwrap();
+    let set = lookup(&tree, directory, SET_DIRECTORY).unwrap();
     tree.replace(id(1), vec![file("b", "s2", 2, b"two")]).unwrap();
-    assert_eq!(at(&tree, set, "a"), Err(FsError::NoEntry));
-    assert_ne!(at(&tree, set, "b"), Err(FsError::NoEntry));
+    assert_eq!(lookup(&tree, set, "a"), Err(FsError::NoEntry));
+    assert_ne!(lookup(&tree, set, "b"), Err(FsError::NoEntry));
 }
 
 #[test]
@@ -344,7 +344,10 @@ fn repeated_replacement_does_not_leak_nodes() {
     for version in 50..6000 {
         tree.replace(id(1), vec![file("a", "s1", version, b"one")]).unwrap();
     }
-    assert_eq!((tree.former.order.len(), tree.former.attributes.len()), (FORMER_MAX, FORMER_MAX));
+    assert_eq!(
+        (tree.superseded.order.len(), tree.superseded.attributes.len()),
+        (SUPERSEDED_MAX, SUPERSEDED_MAX)
+    );
     tree.withdraw(id(1));
     assert!(tree.leaves.is_empty() && tree.directories.is_empty() && tree.subtrees.is_empty());
 }
@@ -381,7 +384,7 @@ fn invalid_file_set_leaves_the_tree_unchanged() {
     assert_eq!(tree.publish(id(1), vec![]), Err(PublishError::AlreadyPublished));
     assert_eq!(tree.replace(id(1), duplicates()), Err(duplicate_name));
     assert_eq!(tree.replace(id(1), excess_files()), Err(too_many));
-    let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
+    let ino = lookup(&tree, top(&tree, id(1)), "a").unwrap();
     assert_eq!(bytes(&tree, ino), Ok(b"one".to_vec()));
 }
 
@@ -389,10 +392,10 @@ fn invalid_file_set_leaves_the_tree_unchanged() {
 fn open_target_reports_the_file_and_access_scope() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 4, b"one")]).unwrap();
-    let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
+    let ino = lookup(&tree, top(&tree, id(1)), "a").unwrap();
     let mut expected = OpenTarget {
         subtree: id(1),
-        admitted: None,
+        scope: None,
         name: FileName::parse("a").unwrap(),
         object: "s1".to_owned(),
         version: 4,
@@ -400,7 +403,7 @@ fn open_target_reports_the_file_and_access_scope() {
     assert_eq!(tree.open_target(ino, false), Ok(expected.clone()));
     let namespace = crate::namespace::PidNamespace::of(std::process::id()).unwrap();
     tree.admit(id(1), namespace.clone()).unwrap();
-    expected.admitted = Some(namespace.clone().into());
+    expected.scope = Some(namespace.clone().into());
     assert_eq!(tree.open_target(ino, false), Ok(expected));
     assert_eq!(tree.admit(id(2), namespace), Err(NoSuchSubtree));
 }
@@ -410,7 +413,7 @@ fn xattrs_report_secret_id_and_version() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 4, b"one")]).unwrap();
     let directory = top(&tree, id(1));
-    let ino = at(&tree, directory, "a").unwrap();
+    let ino = lookup(&tree, directory, "a").unwrap();
     assert_eq!(tree.attribute(ino, b"user.secret.id"), Ok("s1".to_owned()));
     assert_eq!(tree.attribute(ino, b"user.secret.version"), Ok("4".to_owned()));
     assert_eq!(tree.attribute(ino, b"security.selinux"), Err(FsError::NoAttribute));
@@ -425,7 +428,7 @@ fn only_page_cache_reads_trigger_page_invalidation() {
     for is_for_pages in [true, false] {
         let mut tree = tree();
         tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
-        let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
+        let ino = lookup(&tree, top(&tree, id(1)), "a").unwrap();
         tree.open(ino).unwrap();
         tree.open(ino).unwrap();
         tree.read(ino, 0, 4096, is_for_pages).unwrap();
@@ -439,8 +442,8 @@ fn statfs_reports_usage_of_the_subtree() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"four")]).unwrap();
     let directory = top(&tree, id(1));
-    let leaf = at(&tree, directory, "a").unwrap();
-    for ino in [directory, leaf, at(&tree, directory, SET_DIRECTORY).unwrap()] {
+    let leaf = lookup(&tree, directory, "a").unwrap();
+    for ino in [directory, leaf, lookup(&tree, directory, SET_DIRECTORY).unwrap()] {
         assert_eq!(tree.usage(ino), SpaceUsage { bytes: 7, files: 2 }, "{ino:?}");
     }
     assert_eq!(tree.usage(ROOT), SpaceUsage { bytes: 0, files: 0 });
@@ -452,15 +455,15 @@ fn directory_keeps_its_node_until_it_is_empty() {
     let files = |version| vec![file("a/b/key", "s1", version, b"x"), file("a-z", "s2", 1, b"yz")];
     tree.publish(id(1), files(1)).unwrap();
     let top = top(&tree, id(1));
-    let outer = at(&tree, top, "a").unwrap();
-    let inner = at(&tree, outer, "b").unwrap();
-    let first = at(&tree, inner, "key").unwrap();
+    let outer = lookup(&tree, top, "a").unwrap();
+    let inner = lookup(&tree, outer, "b").unwrap();
+    let first = lookup(&tree, inner, "key").unwrap();
     assert_eq!(tree.attributes(outer).map(|attributes| attributes.subdirectories), Ok(1));
-    assert_eq!(at(&tree, inner, SET_DIRECTORY), Err(FsError::NoEntry));
+    assert_eq!(lookup(&tree, inner, SET_DIRECTORY), Err(FsError::NoEntry));
     assert_eq!(tree.usage(inner), SpaceUsage { bytes: 3, files: 2 });
     tree.replace(id(1), files(2)).unwrap();
-    assert_eq!(at(&tree, outer, "b"), Ok(inner));
-    assert_ne!(at(&tree, inner, "key").unwrap(), first);
+    assert_eq!(lookup(&tree, outer, "b"), Ok(inner));
+    assert_ne!(lookup(&tree, inner, "key").unwrap(), first);
     assert_eq!(&*tree.versions(id(1)), "a-z 1\na/b/key 2\n");
     assert!(
         Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))),

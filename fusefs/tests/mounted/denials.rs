@@ -9,7 +9,7 @@ use coffer_fusefs::{
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
-use crate::{MountedSubtree, Recorder, errno, file, fresh_id, needs_mounts, path_in, started};
+use crate::{MountedSubtree, Recorder, errno, file, fresh_id, needs_mounts, path_in, start_system};
 
 // Covers cases 63, D49 in docs/attacks.md.
 #[test]
@@ -55,7 +55,7 @@ fn all_write_operations_are_rejected() {
 fn opens_are_denied_before_admission() {
     needs_mounts();
     let recorder = Arc::new(Recorder::default());
-    let system = started(Arc::<Recorder>::clone(&recorder));
+    let system = start_system(Arc::<Recorder>::clone(&recorder));
     let id = fresh_id();
     system.publish(id, vec![file("token", 1, b"sesame")]).unwrap();
     let tree = system.tree_of(id).unwrap();
@@ -106,9 +106,10 @@ impl OpenObserver for PanickingObserver {
 #[ignore = "needs root: run .ci/run"]
 fn open_fails_if_it_cannot_be_audited() {
     needs_mounts();
-    let lossy_observer: Arc<dyn OpenObserver> = Arc::new(Recorder { loses: true, ..Recorder::default() });
+    let lossy_observer: Arc<dyn OpenObserver> =
+        Arc::new(Recorder { loses: true, ..Recorder::default() });
     for observer in [lossy_observer, Arc::new(PanickingObserver)] {
-        let system = started(observer);
+        let system = start_system(observer);
         let id = fresh_id();
         system.publish(id, vec![file("token", 1, b"sesame")]).unwrap();
         system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
@@ -124,7 +125,7 @@ fn open_fails_if_it_cannot_be_audited() {
 #[ignore = "needs root: run .ci/run"]
 fn operations_on_unknown_subtree_fail() {
     needs_mounts();
-    let system: FileSystem = started(Arc::new(Recorder::default()));
+    let system: FileSystem = start_system(Arc::new(Recorder::default()));
     let id = fresh_id();
     assert_eq!(system.replace(id, vec![]), Err(PublishError::NotPublished));
     assert!(system.admit(id, PidNamespace::of(std::process::id()).unwrap()).is_err());

@@ -18,12 +18,12 @@ use rustix::thread::UnshareFlags;
 
 use crate::{
     MountedSubtree, Recorder, errno, file, fresh_id, needs_host_root, needs_mounts, path_in,
-    started_for, wait_until,
+    start_system_for, wait_until,
 };
 
 /// A new PID namespace, whose init process runs until this value is dropped.
 struct Namespace {
-    outer: Child,
+    unshare: Child,
     init: u32,
 }
 
@@ -42,7 +42,7 @@ impl Namespace {
             init = text.split_whitespace().next().map(|number| number.parse().unwrap());
             init.is_some()
         });
-        Self { outer: unshare, init: init.unwrap() }
+        Self { unshare, init: init.unwrap() }
     }
 
     /// Runs a command inside the namespace.
@@ -54,8 +54,8 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        self.outer.kill().unwrap();
-        self.outer.wait().unwrap();
+        self.unshare.kill().unwrap();
+        self.unshare.wait().unwrap();
     }
 }
 
@@ -116,10 +116,7 @@ fn file_permissions_apply_inside_the_namespace() {
 }
 
 /// Attaches the mount in a private mount namespace, and calls `run` with its path.
-fn in_private_mounts<R: Send>(
-    mount: &MountedSubtree,
-    run: impl FnOnce(&Path) -> R + Send,
-) -> R {
+fn in_private_mounts<R: Send>(mount: &MountedSubtree, run: impl FnOnce(&Path) -> R + Send) -> R {
     let name = format!("fusefs-{}-{}", std::process::id(), mount.id.number());
     let mount_point = std::env::temp_dir().join(name);
     fs::create_dir(&mount_point).unwrap();
@@ -157,10 +154,16 @@ fn attached_subtree_is_restricted_and_hidden_from_host() {
     assert_eq!(host_mounts, before);
     let (mount_options, superblock_options) = line.split_once(" - ").unwrap();
     for expected in ["ro", "nosuid", "nodev", "noexec"] {
-        assert!(mount_options.split([' ', ',']).any(|option| option == expected), "{expected}: {line}");
+        assert!(
+            mount_options.split([' ', ',']).any(|option| option == expected),
+            "{expected}: {line}"
+        );
     }
     for expected in ["ro", "default_permissions", "allow_other"] {
-        assert!(superblock_options.split([' ', ',']).any(|option| option == expected), "{expected}: {line}");
+        assert!(
+            superblock_options.split([' ', ',']).any(|option| option == expected),
+            "{expected}: {line}"
+        );
     }
 }
 
@@ -178,11 +181,7 @@ fn subtree_cannot_reach_other_subtrees() {
     for path in [format!("../{segment}/token"), format!("../../{segment}/token"), segment] {
         assert_eq!(mount.read(&path), Err(Errno::NOENT), "{path}");
     }
-    assert_eq!(
-        mount.read("../token"),
-        Ok(b"mine".to_vec()),
-        "`..` should not leave the subtree"
-    );
+    assert_eq!(mount.read("../token"), Ok(b"mine".to_vec()), "`..` should not leave the subtree");
     let listing = in_private_mounts(&mount, |mount_point| {
         let ls = Command::new("ls").arg(mount_point.join("..data/../..")).output().unwrap();
         String::from_utf8(ls.stdout).unwrap()
@@ -275,7 +274,7 @@ fn forged_file_handle_is_rejected() {
     let outcome = String::from_utf8(output.stdout).unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     let no_export = fuser::InitFlags::FUSE_NO_EXPORT_SUPPORT.bits();
-    if mount.system.offered() & no_export != 0 {
+    if mount.system.capabilities() & no_export != 0 {
         return assert_eq!(outcome, "stale", "{stderr}");
     }
     assert_eq!(outcome, "refused", "{stderr}");
@@ -307,7 +306,7 @@ fn exclusive_superblock_denies_other_users_including_root() {
     let id = fresh_id();
     let owner = ExclusiveOwner { id, uid: 12_345, gid: 54_321 };
     let recorder = Arc::new(Recorder::default());
-    let system = started_for(Arc::<Recorder>::clone(&recorder), Some(owner));
+    let system = start_system_for(Arc::<Recorder>::clone(&recorder), Some(owner));
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (owner.uid, owner.gid, 0o400);
     system.publish(id, vec![token]).unwrap();

@@ -62,13 +62,13 @@ fn needs_host_root() {
     needs_mounts();
 }
 
-fn started(observer: Arc<dyn OpenObserver>) -> FileSystem {
-    started_for(observer, None)
+fn start_system(observer: Arc<dyn OpenObserver>) -> FileSystem {
+    start_system_for(observer, None)
 }
 
-fn started_for(observer: Arc<dyn OpenObserver>, owner: Option<ExclusiveOwner>) -> FileSystem {
+fn start_system_for(observer: Arc<dyn OpenObserver>, owner: Option<ExclusiveOwner>) -> FileSystem {
     let threads = NonZeroUsize::new(2).unwrap();
-    FileSystem::start(Options { key: [5; 16], threads, opens: observer, alone: owner }).unwrap()
+    FileSystem::start(Options { key: [5; 16], threads, observer, owner }).unwrap()
 }
 
 /// Returns an unused subtree ID.
@@ -103,7 +103,7 @@ struct MountedSubtree {
 impl MountedSubtree {
     fn with(files: Vec<File>) -> Self {
         let recorder = Arc::new(Recorder::default());
-        let system = started(Arc::<Recorder>::clone(&recorder));
+        let system = start_system(Arc::<Recorder>::clone(&recorder));
         let id = fresh_id();
         system.publish(id, files).unwrap();
         system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();

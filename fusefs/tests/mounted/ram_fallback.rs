@@ -58,7 +58,8 @@ fn ram_files_reject_duplicate_names() {
 fn ram_files_rotate_atomically_during_reads() {
     needs_mounts();
     let value = |version: u64| vec![u8::try_from(version % 251).unwrap(); 3000];
-    let file_pair = |version| [file("a", version, &value(version)), file("b", version, &value(version))];
+    let file_pair =
+        |version| [file("a", version, &value(version)), file("b", version, &value(version))];
     let files = RamFiles::publish(&file_pair(1)).unwrap();
     let tree = files.tree().unwrap();
     let open_file = fs::File::open(path_in(&tree, "a")).unwrap();

@@ -300,11 +300,16 @@ fn system_calls_behave_as_on_tmpfs() {
     let long_contents: Vec<u8> = (0..300_000_u32).map(|number| number.to_le_bytes()[0]).collect();
     let mut unreadable = file("closed", 1, b"nobody's");
     (unreadable.mode, unreadable.uid, unreadable.gid) = (0, 1234, 4321);
-    let files =
-        vec![file("token", 1, b"sesame"), file("empty", 1, b""), file("long", 1, &long_contents), unreadable];
+    let files = vec![
+        file("token", 1, b"sesame"),
+        file("empty", 1, b""),
+        file("long", 1, &long_contents),
+        unreadable,
+    ];
     let tmpfs_tree = tmpfs(&files);
     let mount = MountedSubtree::with(files);
-    let test_mount = |tree: &OwnedFd| TestMount { tree: tree.try_clone().unwrap(), open: Vec::new() };
+    let test_mount =
+        |tree: &OwnedFd| TestMount { tree: tree.try_clone().unwrap(), open: Vec::new() };
     let result =
         TestRunner::new(Config { cases: 400, failure_persistence: None, ..Config::default() }).run(
             &calls(),

@@ -34,10 +34,7 @@ fn polling_events_wakes_on_change_and_reports_versions() {
     thread::scope(|scope| {
         let waiter = scope.spawn(|| is_readable(&events, 10_000));
         // The waiter sees the change whether or not it has started polling.
-        mount
-            .system
-            .replace(mount.id, vec![file("a", 2, b"x"), file("b", 7, b"y")])
-            .unwrap();
+        mount.system.replace(mount.id, vec![file("a", 2, b"x"), file("b", 7, b"y")]).unwrap();
         assert!(waiter.join().unwrap());
     });
     assert_eq!(read_events(&events), "a 2\nb 7\n");
@@ -59,7 +56,8 @@ fn events_file_is_readable_but_not_listed() {
     assert_eq!(mount.read("..events"), Ok(b"a 3\n".to_vec()));
     assert_eq!(mount.read("..data/..events"), Err(Errno::NOENT));
     assert_eq!(mount.read("..events/x"), Err(Errno::NOTDIR));
-    let open_files: Vec<_> = (0..100).map_while(|_| File::open(mount.path("..events")).ok()).collect();
+    let open_files: Vec<_> =
+        (0..100).map_while(|_| File::open(mount.path("..events")).ok()).collect();
     assert!(open_files.len() < 100, "the per-task limit should apply");
     assert_eq!(mount.read("a"), Ok(b"x".to_vec()));
 }

@@ -180,7 +180,10 @@ fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
         return Err(malformed("'notBefore' is not supported: certificates are valid immediately"));
     }
     let parse_identifier = |entry: &Value| {
-        Some(Identifier { kind: as_word(entry.get("type")?)?, value: as_word(entry.get("value")?)? })
+        Some(Identifier {
+            kind: as_word(entry.get("type")?)?,
+            value: as_word(entry.get("value")?)?,
+        })
     };
     let identifiers = entries.iter().map(parse_identifier).collect::<Option<_>>().ok_or_else(|| {
         malformed(format!(

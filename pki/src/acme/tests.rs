@@ -39,10 +39,18 @@ fn signatures_verify_and_digests_match_certificates() {
     let random = SystemRandom::new();
     let algorithm = &ECDSA_P384_SHA384_FIXED_SIGNING;
     let fixed_signer = EcdsaKeyPair::from_pkcs8(algorithm, p384.serialized_der(), &random).unwrap();
-    let rsa_request =
-        |start| request("RS256", &rsa(&rsa_key.der_bytes()[start..265]), |message| rsa_key.sign(message).unwrap());
+    let rsa_request = |start| {
+        request("RS256", &rsa(&rsa_key.der_bytes()[start..265]), |message| {
+            rsa_key.sign(message).unwrap()
+        })
+    };
     for (key, signed) in [
-        (&p384, request("ES384", &ec_jwk, |message| fixed_signer.sign(&random, message).unwrap().as_ref().to_vec())),
+        (
+            &p384,
+            request("ES384", &ec_jwk, |message| {
+                fixed_signer.sign(&random, message).unwrap().as_ref().to_vec()
+            }),
+        ),
         (&ed25519, request("EdDSA", &okp_jwk, |message| ed25519.sign(message).unwrap())),
         // The modulus with and without a leading zero.
         (&rsa_key, rsa_request(8)),

@@ -55,7 +55,10 @@ fn only_the_public_key_is_used() {
         let claim = verify_chain(&[&leaf], &root.pem, NOW).unwrap();
         assert_eq!((claim.role, claim.key), (Role::Worker, key.digest()), "{name}");
         let contains = |text: &str| leaf.windows(text.len()).any(|part| part == text.as_bytes());
-        assert!(!contains("another") && !contains("swarm-manager") && !contains("swarm-ca"), "{name}");
+        assert!(
+            !contains("another") && !contains("swarm-manager") && !contains("swarm-ca"),
+            "{name}"
+        );
     }
 }
 
@@ -176,7 +179,11 @@ fn size_is_checked_before_parsing() {
     };
     // Leave some slack, since length fields and signatures vary by a few bytes.
     let largest = padded_request(CSR_BYTES_MAX - base.len() - 16);
-    assert!(largest.len() <= CSR_BYTES_MAX && largest.len() > CSR_BYTES_MAX - 32, "{}", largest.len());
+    assert!(
+        largest.len() <= CSR_BYTES_MAX && largest.len() > CSR_BYTES_MAX - 32,
+        "{}",
+        largest.len()
+    );
     assert_eq!(read(&largest), Ok(key.public_key()));
     for bytes in [CSR_BYTES_MAX + 1, 5_000_000] {
         assert_eq!(read(&vec![0x30; bytes]), Err(CsrError::TooLarge { bytes }));

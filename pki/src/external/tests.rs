@@ -39,9 +39,8 @@ fn valid_certificate_is_accepted() {
     let root = Root::new();
     let key = new_key().public_key();
     let leaf = root.leaf(&plan(Role::Manager), &key);
-    let pem =
-        parse_response(response(&leaf).as_bytes(), &REQUESTED, &key, &root.pem, NOW).unwrap();
-    assert_eq!(fixture::only(&pem), leaf);
+    let pem = parse_response(response(&leaf).as_bytes(), &REQUESTED, &key, &root.pem, NOW).unwrap();
+    assert_eq!(fixture::single_der(&pem), leaf);
     assert!(pem.lines().all(|line| line.len() <= 64), "{pem}");
 }
 
@@ -62,7 +61,10 @@ fn mismatched_certificate_is_rejected() {
     for (der, expected) in [
         (issue(&plan_for(Role::Worker)), CaResponseError::Subject),
         (issue(&LeafPlan { node: "another", ..plan_for(Role::Manager) }), CaResponseError::Subject),
-        (issue(&LeafPlan { cluster: "another", ..plan_for(Role::Manager) }), CaResponseError::Subject),
+        (
+            issue(&LeafPlan { cluster: "another", ..plan_for(Role::Manager) }),
+            CaResponseError::Subject,
+        ),
         (root.leaf(&plan_for(Role::Manager), &new_key().public_key()), CaResponseError::Key),
         // The name `swarm-ca` is required, because nodes verify it when they request a certificate.
         (
@@ -150,7 +152,8 @@ fn external_cross_certificate_is_validated() {
 
     let new = Root { pem: new, key };
     let parse = |der: &[u8], new: &str, old: &str| {
-        parse_cross_response(response(der).as_bytes(), new, old, NOW).map(|pem| fixture::only(&pem))
+        parse_cross_response(response(der).as_bytes(), new, old, NOW)
+            .map(|pem| fixture::single_der(&pem))
     };
     let cross = new.crossed_by(&old, NOW);
     assert_eq!(parse(&cross, &new.pem, &old.pem), Ok(cross.clone()));

@@ -221,7 +221,11 @@ fn key_usages_must_match_the_node_profile() {
         ("any", |params| params.extended_key_usages = vec![Any], bad_purpose),
         ("none", |params| params.extended_key_usages.clear(), bad_purpose),
         ("no usage", |params| params.key_usages.clear(), bad_usage),
-        ("other usage", |params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement], bad_usage),
+        (
+            "other usage",
+            |params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement],
+            bad_usage,
+        ),
         (
             "certificate signing",
             |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign),
@@ -232,7 +236,11 @@ fn key_usages_must_match_the_node_profile() {
             |params| params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
             Ok(()),
         ),
-        ("authority", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), bad_constraints),
+        (
+            "authority",
+            |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+            bad_constraints,
+        ),
         ("no basic constraints", |params| params.is_ca = IsCa::NoCa, bad_constraints),
     ]);
 }
@@ -386,14 +394,17 @@ fn certificate_must_be_signed_by_a_trusted_root() {
     let chain = [grandchild.as_slice(), &leaf];
     assert_eq!(verify_chain(&chain, &root.pem, NOW), Err(IdentityError::UnknownIssuer));
     let self_signed = params.self_signed(&new_key()).unwrap();
-    assert_eq!(verify_chain(&[self_signed.der()], &root.pem, NOW), Err(IdentityError::UnknownIssuer));
+    assert_eq!(
+        verify_chain(&[self_signed.der()], &root.pem, NOW),
+        Err(IdentityError::UnknownIssuer)
+    );
 }
 
 /// Returns a root certificate with the name of `root` and the key of `impostor`.
 fn twin_of(root: &Root, impostor: &Root) -> Vec<u8> {
     let key = impostor.key.public_key();
     let mut params = leaf::params(&plan(Role::Manager), &key, ROOT_END).unwrap();
-    let der = fixture::only(&root.pem);
+    let der = fixture::single_der(&root.pem);
     let certificate = Certificate::read(&der).unwrap();
     let texts = certificate.parsed.subject().iter_attributes().map(|part| part.as_str().unwrap());
     let texts: Vec<&str> = texts.collect();
@@ -500,7 +511,7 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     assert_eq!(error_for(&[&leaf], &twin.pem), IdentityError::Signature);
     let public = new.key.public_key();
     let cross_with = |change: Change| {
-        let der = fixture::only(&new.pem);
+        let der = fixture::single_der(&new.pem);
         let mut params = cross::params_like(&Certificate::read(&der).unwrap()).unwrap();
         change(&mut params);
         old.sign(&params, &public)

@@ -59,7 +59,7 @@ fn valid_root_is_accepted_with_or_without_key() {
     let document = import_with(Some(&key)).expect("a key was supplied");
     let random = SystemRandom::new();
     let signing_key = SigningKey::parse(document.expose(), &random).unwrap();
-    let der = only(&root).unwrap();
+    let der = single_der(&root).unwrap();
     assert_eq!(Certificate::read(&der).unwrap().key, signing_key.authority_key());
 }
 
@@ -151,12 +151,13 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
     for (pem, key_pem) in OTHERS {
         let certificate_pem = pem;
         let current_pem = current.pem.as_str();
-        let request = Import { certificate_pem, key_pem: Some(key_pem), current_pem, now_secs: NOW };
+        let request =
+            Import { certificate_pem, key_pem: Some(key_pem), current_pem, now_secs: NOW };
         let document = import(&request, &random).unwrap().expect("a key was supplied");
         let key = SigningKey::parse(document.expose(), &random).unwrap();
         let node = new_key().public_key();
         let leaf = leaf::issue_leaf(&plan(Role::Worker), &node, pem, &key).unwrap();
-        let leaf = only(&leaf).unwrap();
+        let leaf = single_der(&leaf).unwrap();
         assert_eq!(verify_chain(&[&leaf], pem, NOW).unwrap().key, node.digest());
         let unknown = verify_chain(&[&leaf], current_pem, NOW);
         assert_eq!(unknown, Err(IdentityError::UnknownIssuer));
@@ -165,7 +166,7 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
         let link = |subject_pem, issuer_pem, key: &SigningKey<'_>| {
             let serial = [5; SERIAL_BYTES];
             let plan = CrossPlan { subject_pem, issuer_pem, now_secs: NOW, serial };
-            only(&cross_sign(&plan, key).unwrap()).unwrap()
+            single_der(&cross_sign(&plan, key).unwrap()).unwrap()
         };
         let forward_link = link(pem, current_pem, &current.key);
         verify_chain(&[&leaf, &forward_link], current_pem, NOW).unwrap();
@@ -180,7 +181,7 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
 fn changing_any_byte_invalidates_p384_and_rsa_roots() {
     let current = Root::new();
     for (pem, _) in OTHERS {
-        let der = only(pem).unwrap();
+        let der = single_der(pem).unwrap();
         for index in 0..der.len() {
             let mut changed = der.clone();
             changed[index] ^= 1;
@@ -215,7 +216,7 @@ fn unsupported_root_formats_have_specific_errors() {
 fn changing_any_byte_invalidates_the_root() {
     let current = Root::new();
     let (root, _) = generate_root(|_| {});
-    let der = only(&root).unwrap();
+    let der = single_der(&root).unwrap();
     for index in 0..der.len() {
         let mut changed = der.clone();
         changed[index] ^= 1;

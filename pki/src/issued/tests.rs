@@ -130,7 +130,7 @@ fn missing_changed_and_extra_records_are_detected() {
     assert_eq!(verified(&[], &full_chain), Err(ChainError::Missing { number: 1 }));
     for index in 0..5 {
         let mut changed = full_chain.clone();
-        changed[index].facts.not_after_secs += 1;
+        changed[index].summary.not_after_secs += 1;
         let number = full_chain[index].number;
         assert_eq!(verified(&changed, &full_chain), Err(ChainError::Changed { number }), "{index}");
         // Recomputing the rest of the chain produces a different head.

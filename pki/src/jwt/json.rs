@@ -26,7 +26,9 @@ fn members_written(json: &[u8]) -> usize {
 /// Counts the object members in a parsed value. The parser's depth limit bounds the recursion.
 fn members_read(value: &Value) -> usize {
     match value {
-        Value::Object(members) => members.values().map(members_read).fold(members.len(), usize::saturating_add),
+        Value::Object(members) => {
+            members.values().map(members_read).fold(members.len(), usize::saturating_add)
+        }
         Value::Array(elements) => elements.iter().map(members_read).sum(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     }

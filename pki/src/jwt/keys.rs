@@ -94,7 +94,8 @@ impl KeySet {
         signed: &[u8],
         signature: &[u8],
     ) -> Result<(), JwtError> {
-        let matches_id = |key_id: Option<&str>| if id.is_some() { key_id == id } else { self.count() == 1 };
+        let matches_id =
+            |key_id: Option<&str>| if id.is_some() { key_id == id } else { self.count() == 1 };
         let mut candidates = self.0.iter().filter(|(key_id, _)| matches_id(key_id.as_deref()));
         let matching_key = candidates.find(|(_, key)| key.algorithm() == algorithm);
         let verified = match &matching_key.ok_or(JwtError::UnknownKey)?.1 {

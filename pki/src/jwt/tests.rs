@@ -54,7 +54,8 @@ impl Signer {
 
     /// Signs a valid token with the given header and claim overrides.
     fn sign(&self, header: Value, claims: Value) -> String {
-        let defaults = json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
+        let defaults =
+            json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
         let header = changed(json!({"alg": "ES256", "kid": "ec", "typ": "JWT"}), header);
         self.sign_text(&header.to_string(), &changed(defaults, claims).to_string())
     }
@@ -206,9 +207,11 @@ fn each_claim_check_is_enforced() {
 fn id_token_nonce_must_match_the_session_key() {
     let signer = Signer::new();
     let [session_key, other_key] = [1, 2].map(|n| KeyDigest::from_bytes([n; 32]));
-    for (nonce_key, expected) in
-        [(Some(&session_key), Ok(())), (Some(&other_key), Err(JwtError::Nonce)), (None, Err(JwtError::Nonce))]
-    {
+    for (nonce_key, expected) in [
+        (Some(&session_key), Ok(())),
+        (Some(&other_key), Err(JwtError::Nonce)),
+        (None, Err(JwtError::Nonce)),
+    ] {
         let token = signer.sign(json!({}), json!({"nonce": nonce_key.map(nonce)}));
         let jwt = Jwt::parse(&token).unwrap();
         let expected_claims = ExpectedClaims { nonce: Some(&session_key), ..EXPECTED };
@@ -230,9 +233,12 @@ fn scalar_claims_resolve_by_name_or_json_pointer() {
 #[test]
 fn unusable_keys_are_ignored_and_private_keys_rejected() {
     let short_modulus = encode_url(&[0xff; 128]);
-    for change in
-        [json!({"use": "enc"}), json!({"alg": "PS256"}), json!({"n": short_modulus}), json!({"kty": "oct"})]
-    {
+    for change in [
+        json!({"use": "enc"}),
+        json!({"alg": "PS256"}),
+        json!({"n": short_modulus}),
+        json!({"kty": "oct"}),
+    ] {
         let unusable = changed(rsa_jwk(), change);
         assert_eq!(keys(std::slice::from_ref(&unusable)), Err(KeySetError::Empty), "{unusable}");
         assert_eq!(keys(&[unusable, rsa_jwk()]).unwrap().count(), 1);

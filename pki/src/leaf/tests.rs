@@ -49,7 +49,7 @@ fn node_certificate_encoding_is_stable() {
 #[test]
 fn certificate_has_expected_names_and_issuer() {
     let root = Root::new();
-    let root_der = fixture::only(&root.pem);
+    let root_der = fixture::single_der(&root.pem);
     let root_cert = Certificate::read_authority(&root_der).unwrap();
     for (role, names, subject) in [
         (Role::Worker, vec!["swarm-worker", NODE], "swarm-worker"),
@@ -104,8 +104,8 @@ fn lifetime_is_bounded_by_minimum_and_root_expiry() {
         let result = issue_leaf(&plan, &public, &root.pem, &root.key);
         match end {
             Some(end) => {
-                let claim =
-                    verify_chain(&[&fixture::only(&result.unwrap())], &root.pem, now).unwrap();
+                let claim = verify_chain(&[&fixture::single_der(&result.unwrap())], &root.pem, now)
+                    .unwrap();
                 let dates = (claim.not_before_secs, claim.not_after_secs);
                 assert_eq!(dates, (now - HOUR, end), "lifetime {lifetime}");
             }
@@ -155,7 +155,14 @@ fn issuance_fails_with_unusable_root_or_key() {
             root.key.public_key(),
             "a node cannot use the same key as the root CA",
         ),
-        ("two roots", worker(), &two_roots, &root.key, public, "expected one root certificate, found 2"),
+        (
+            "two roots",
+            worker(),
+            &two_roots,
+            &root.key,
+            public,
+            "expected one root certificate, found 2",
+        ),
         (
             "invalid PEM",
             worker(),
@@ -209,7 +216,8 @@ fn invalid_ids_are_rejected() {
     let public = new_key().public_key();
     let worker = || plan(Role::Worker);
     let long_id = "n".repeat(64);
-    for id in ["", "UPPER", "a b", "a.b", "*", "a\n", "a\0", "n\u{f6}de", "xn--node", "a/b", &long_id]
+    for id in
+        ["", "UPPER", "a b", "a.b", "*", "a\n", "a\0", "n\u{f6}de", "xn--node", "a/b", &long_id]
     {
         for plan in [LeafPlan { node: id, ..worker() }, LeafPlan { cluster: id, ..worker() }] {
             let result = issue_leaf(&plan, &public, &root.pem, &root.key);

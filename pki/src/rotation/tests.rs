@@ -8,7 +8,7 @@ use super::*;
 
 const DAY: u64 = 86_400;
 const NOW: u64 = 1_800_000_000;
-const OPTIONS: Options = Options { grace_secs: DAY, is_for_all: false };
+const OPTIONS: Options = Options { grace_secs: DAY, waits_for_all: false };
 const OLD: Generation = Generation(1);
 const NEW: Generation = Generation(2);
 
@@ -18,7 +18,7 @@ fn rotation(mode: RotationMode, phase: Phase) -> Rotation {
 
 fn node(rank: RenewalRank, issuer: Generation, turn: u32) -> NodeProgress {
     let ack = (turn > 0).then_some(Ack { rotation: 7, turn });
-    NodeProgress { rank, seen_secs: NOW, issuer, asked_secs: None, ack }
+    NodeProgress { rank, seen_secs: NOW, issuer, requested_secs: None, ack }
 }
 
 fn nodes<const N: usize>(progress: [NodeProgress; N]) -> BTreeMap<u32, NodeProgress> {
@@ -124,7 +124,10 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     let careful = |phase| rotation(RotationMode::Careful, phase);
     let worker = |issuer, turn| node(RenewalRank::Worker, issuer, turn);
     let half_acked = nodes([worker(OLD, 1), worker(OLD, 0)]);
-    assert_eq!(step(careful(Phase::Prepared), &half_acked, NOW), RotationAction::Enter(Phase::Trusting));
+    assert_eq!(
+        step(careful(Phase::Prepared), &half_acked, NOW),
+        RotationAction::Enter(Phase::Trusting)
+    );
     assert_eq!(step(careful(Phase::Trusting), &half_acked, NOW + 599), RotationAction::Wait);
     let action = step(careful(Phase::Trusting), &half_acked, NOW + 600);
     assert_eq!(
@@ -147,7 +150,7 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     with_stale.get_mut(&0).unwrap().seen_secs = NOW + 1;
     let outlook = careful(Phase::Reissuing).evaluate(&with_stale, &OPTIONS, NOW + DAY + 1);
     assert_eq!((outlook.step, outlook.stale), (RotationAction::Enter(Phase::Retiring), vec![1]));
-    let for_all = Options { is_for_all: true, ..OPTIONS };
+    let for_all = Options { waits_for_all: true, ..OPTIONS };
     let outlook = careful(Phase::Reissuing).evaluate(&with_stale, &for_all, NOW + 30 * DAY);
     assert_eq!((outlook.step, outlook.stale), (RotationAction::Renew(vec![1]), vec![]));
     // The node reconnects while the old root is being retired.
@@ -193,7 +196,7 @@ fn managers_renew_first_and_the_leader_last() {
     let mut cluster = nodes(ranks.map(|rank| node(rank, OLD, 1)));
     assert_eq!(step(reissuing, &cluster, NOW), RotationAction::Renew(vec![2, 1, 3]));
     for id in [1, 2, 3] {
-        cluster.get_mut(&id).unwrap().asked_secs = Some(NOW);
+        cluster.get_mut(&id).unwrap().requested_secs = Some(NOW);
     }
     assert_eq!(step(reissuing, &cluster, NOW + 59), RotationAction::Wait);
     assert_eq!(
@@ -205,7 +208,8 @@ fn managers_renew_first_and_the_leader_last() {
         cluster.get_mut(&id).unwrap().issuer = NEW;
     }
     assert_eq!(step(reissuing, &cluster, NOW + 60), RotationAction::Renew(vec![0]));
-    let workers: BTreeMap<_, _> = (0..100).map(|id| (id, node(RenewalRank::Worker, OLD, 1))).collect();
+    let workers: BTreeMap<_, _> =
+        (0..100).map(|id| (id, node(RenewalRank::Worker, OLD, 1))).collect();
     let RotationAction::Renew(batch) = step(reissuing, &workers, NOW) else {
         panic!("expected a renewal batch")
     };
@@ -244,7 +248,7 @@ struct Node {
     /// The issuer of the cross certificate in the node's chain.
     cross_signer: Option<Generation>,
     seen_secs: u64,
-    asked_secs: Option<u64>,
+    requested_secs: Option<u64>,
     ack: Option<Ack>,
 }
 
@@ -268,9 +272,9 @@ impl World {
         let trust = BTreeSet::from([OLD]);
         let leaf = OLD;
         let cross_signer = None;
-        let asked_secs = None;
+        let requested_secs = None;
         let ack = None;
-        let node = Node { trust, leaf, cross_signer, seen_secs: NOW, asked_secs, ack };
+        let node = Node { trust, leaf, cross_signer, seen_secs: NOW, requested_secs, ack };
         let denied = BTreeSet::new();
         let rotation = None;
         let nodes = vec![node; count];
@@ -322,7 +326,7 @@ impl World {
         node.seen_secs = self.now_secs;
         node.ack = node.ack.max(rotation.and_then(|rotation| rotation.turn()));
         let is_trusted = trusts(node.leaf) && !self.denied.contains(&node.leaf);
-        if node.asked_secs.take().is_some() || !is_trusted {
+        if node.requested_secs.take().is_some() || !is_trusted {
             (node.leaf, node.cross_signer) = (signer, cross_signer);
         }
     }
@@ -332,7 +336,7 @@ impl World {
             rank: RenewalRank::Worker,
             seen_secs: node.seen_secs,
             issuer: node.leaf,
-            asked_secs: node.asked_secs,
+            requested_secs: node.requested_secs,
             ack: node.ack,
         };
         self.nodes.iter().map(to_progress).enumerate().collect()
@@ -347,7 +351,7 @@ impl World {
             }
             RotationAction::Renew(batch) => {
                 for n in batch {
-                    self.nodes[n].asked_secs = Some(self.now_secs);
+                    self.nodes[n].requested_secs = Some(self.now_secs);
                 }
             }
             RotationAction::Wait => {}
@@ -367,9 +371,11 @@ impl World {
         let is_live = |node: &&Node| self.now_secs - node.seen_secs <= OPTIONS.grace_secs;
         let live_nodes: Vec<_> = self.nodes.iter().filter(is_live).collect();
         let trusts = |verifier: &Node, peer: &Node| {
-            let is_cross_signed =
-                peer.cross_signer.is_some_and(|cross_signer| verifier.trust.contains(&cross_signer));
-            (verifier.trust.contains(&peer.leaf) || is_cross_signed) && !self.denied.contains(&peer.leaf)
+            let is_cross_signed = peer
+                .cross_signer
+                .is_some_and(|cross_signer| verifier.trust.contains(&cross_signer));
+            (verifier.trust.contains(&peer.leaf) || is_cross_signed)
+                && !self.denied.contains(&peer.leaf)
         };
         live_nodes.iter().all(|verifier| live_nodes.iter().all(|peer| trusts(verifier, peer)))
     }

@@ -48,7 +48,11 @@ fn modified_or_truncated_signature_is_rejected() {
             let mut changed = bytes.clone();
             changed[position] ^= 1;
             assert_eq!(signer(&changed, NAMESPACE, MESSAGE), None, "{key} at {position}");
-            assert_eq!(signer(&bytes[..position], NAMESPACE, MESSAGE), None, "{key} truncated at {position}");
+            assert_eq!(
+                signer(&bytes[..position], NAMESPACE, MESSAGE),
+                None,
+                "{key} truncated at {position}"
+            );
         }
     }
 }
@@ -64,7 +68,8 @@ fn hardware_key_requires_user_presence() {
         let token = [flags, 0, 0, 0, 9];
         let signed =
             [digest(&SHA256, b"ssh:").as_ref(), &token, digest(&SHA256, MESSAGE).as_ref()].concat();
-        let signature = [encode_strings(&[kind, pair.sign(&signed).as_ref()]), token.to_vec()].concat();
+        let signature =
+            [encode_strings(&[kind, pair.sign(&signed).as_ref()]), token.to_vec()].concat();
         assert_eq!(is_valid(&key, &signature, MESSAGE), expected, "{flags}");
     }
 }

@@ -63,7 +63,7 @@ impl Root {
 
     /// Returns a root certificate with the same name but a different key.
     pub(crate) fn forged_twin(&self) -> String {
-        let root = only(&self.pem);
+        let root = single_der(&self.pem);
         let params = cross::params_like(&Certificate::read(&root).unwrap()).unwrap();
         params.self_signed(&new_key()).unwrap().pem()
     }
@@ -73,12 +73,12 @@ impl Root {
         let subject_pem = &self.pem;
         let issuer_pem = &issuer.pem;
         let plan = CrossPlan { subject_pem, issuer_pem, now_secs, serial: [5; SERIAL_BYTES] };
-        only(&cross_sign(&plan, &issuer.key).unwrap())
+        single_der(&cross_sign(&plan, &issuer.key).unwrap())
     }
 
     /// Issues a valid node certificate.
     pub(crate) fn leaf(&self, plan: &LeafPlan<'_>, public: &PublicKey) -> Vec<u8> {
-        only(&leaf::issue_leaf(plan, public, &self.pem, &self.key).unwrap())
+        single_der(&leaf::issue_leaf(plan, public, &self.pem, &self.key).unwrap())
     }
 
     /// Issues a manager certificate with `change` applied.
@@ -94,7 +94,7 @@ impl Root {
         params: &CertificateParams,
         public: &impl rcgen::PublicKeyData,
     ) -> Vec<u8> {
-        let root = only(&self.pem);
+        let root = single_der(&self.pem);
         let issuer = Issuer::from_ca_cert_der(&root.as_slice().into(), &self.key).unwrap();
         params.signed_by(public, &issuer).unwrap().der().to_vec()
     }
@@ -119,7 +119,7 @@ pub(crate) fn plan(role: Role) -> LeafPlan<'static> {
 }
 
 /// Decodes PEM text that holds exactly one certificate.
-pub(crate) fn only(pem: &str) -> Vec<u8> {
+pub(crate) fn single_der(pem: &str) -> Vec<u8> {
     let mut certificates = pem_to_der(pem).unwrap();
     assert_eq!(certificates.len(), 1, "{pem}");
     certificates.remove(0)
@@ -133,7 +133,7 @@ pub(crate) fn to_pem(der: &[u8]) -> String {
 /// Returns the length and digest of a certificate's signed part, which excludes the randomized
 /// signature.
 pub(crate) fn signed_part_digest(pem: &str) -> (usize, String) {
-    let der = only(pem);
+    let der = single_der(pem);
     let certificate = Certificate::read(&der).unwrap();
     let signed = certificate.parsed.tbs_certificate.as_ref();
     let digest = digest::digest(&digest::SHA256, signed);

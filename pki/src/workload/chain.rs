@@ -140,7 +140,7 @@ impl Chain {
     }
 
     /// Fails unless the path length constraints allow `count` more CAs below this chain.
-    pub(super) fn require_room(&self, count: usize) -> Result<(), ChainError> {
+    pub(super) fn require_path_length(&self, count: usize) -> Result<(), ChainError> {
         self.require(|index, ca| {
             let cas_below = u32::try_from(index.saturating_add(count)).unwrap_or(u32::MAX);
             let exceeded = ca.path_length.filter(|limit| *limit < cas_below);
@@ -186,7 +186,8 @@ impl Ca {
         // This fails if an extension is repeated.
         parsed.extensions_map().map_err(|_| CaError::Malformed)?;
         let constraints = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
-        let constraints = constraints.filter(|constraints| constraints.value.ca).ok_or(CaError::NotCa)?;
+        let constraints =
+            constraints.filter(|constraints| constraints.value.ca).ok_or(CaError::NotCa)?;
         let usage = parsed.key_usage().map_err(|_| CaError::Malformed)?.map(|usage| usage.value);
         if usage.is_some_and(|usage| !usage.key_cert_sign()) || parsed.subject().iter().count() == 0
         {
@@ -244,7 +245,7 @@ impl Ca {
         let content = parsed.tbs_certificate.as_ref();
         let signature = &parsed.signature_value.data;
         let is_signed = encode::signed(content, &scheme.der(), signature) == der
-            && self.verifier.signed(scheme, content, signature);
+            && self.verifier.has_signed(scheme, content, signature);
         if is_signed { Ok(()) } else { Err(CaError::Issuer) }
     }
 }

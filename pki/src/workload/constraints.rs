@@ -30,8 +30,10 @@ enum Subtree {
 impl Constraints {
     pub(super) fn parse(extension: &NameConstraints<'_>, der: &[u8]) -> Result<Self, CaError> {
         // x509-parser silently skips a list that it cannot read, which would lift the constraint.
-        let encoded = yasna::parse_der(der, |reader| reader.collect_sequence_of(|list| list.read_der()));
-        let parsed_count = extension.permitted_subtrees.iter().chain(&extension.excluded_subtrees).count();
+        let encoded =
+            yasna::parse_der(der, |reader| reader.collect_sequence_of(|list| list.read_der()));
+        let parsed_count =
+            extension.permitted_subtrees.iter().chain(&extension.excluded_subtrees).count();
         if encoded.map(|lists| lists.len()) != Ok(parsed_count) {
             return Err(CaError::Constraint);
         }

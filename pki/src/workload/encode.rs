@@ -44,7 +44,9 @@ pub(super) fn sequence(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Der
 
 /// Wraps `content` in a constructed, context-specific tag.
 pub(super) fn tagged(tag: u64, content: &[u8]) -> Der {
-    construct_der(|writer| writer.write_tagged(Tag::context(tag), |writer| writer.write_der(content)))
+    construct_der(|writer| {
+        writer.write_tagged(Tag::context(tag), |writer| writer.write_der(content))
+    })
 }
 
 pub(super) fn integer(value: u64) -> Der {
@@ -152,5 +154,7 @@ fn bits(bytes: &[u8], count: usize) -> Der {
 }
 
 fn tagged_bytes(tag: u64, bytes: &[u8]) -> Der {
-    construct_der(|writer| writer.write_tagged_implicit(Tag::context(tag), |writer| writer.write_bytes(bytes)))
+    construct_der(|writer| {
+        writer.write_tagged_implicit(Tag::context(tag), |writer| writer.write_bytes(bytes))
+    })
 }

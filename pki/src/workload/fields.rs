@@ -127,7 +127,7 @@ impl Serial {
         Self::from_random(random)
     }
 
-    pub fn is_of_workload(self) -> bool {
+    pub fn is_workload(self) -> bool {
         self.bytes().get(Self::MARK_AT) == Some(&Self::MARK)
     }
 

@@ -52,7 +52,7 @@ pub fn import(
     let Some((root, intermediates @ [_, ..])) = chain.cas().split_last() else {
         return Err(ImportError::OnlyRoot);
     };
-    chain.require_room(0)?;
+    chain.require_path_length(0)?;
     let (_, not_after_secs) = chain.validity_at(now_secs)?;
     if !chain.first().signs_crls {
         return Err(ChainError::Certificate { position: 1, defect: CaError::NoCrlSigning }.into());

@@ -127,7 +127,7 @@ impl Csr {
                 (
                     SubjectKey::of(&key),
                     scheme.der(),
-                    key.signed(scheme, content.raw, &signature.data),
+                    key.has_signed(scheme, content.raw, &signature.data),
                 )
             }
         };

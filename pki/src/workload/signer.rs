@@ -172,7 +172,7 @@ impl<'r> Signer<'r> {
 
     /// Creates a CA below this one that can sign only workloads' certificates.
     pub fn signing_ca(&self, plan: &CaPlan<'_>) -> Result<NewCa, SignError> {
-        self.chain.require_room(1)?;
+        self.chain.require_path_length(1)?;
         let key = KeyDocument::generate(self.random)?;
         let signing_key = SigningKey::parse(key.expose(), self.random)?;
         let (subject, public) = ca_identity(plan.cluster, "CA", &signing_key);
@@ -190,7 +190,7 @@ impl<'r> Signer<'r> {
     /// The root's own restrictions are kept.
     pub fn cross_sign(&self, plan: &CaPlan<'_>, root_pem: &str) -> Result<String, SignError> {
         // The other root and its signing CA will both be below this CA.
-        self.chain.require_room(2)?;
+        self.chain.require_path_length(2)?;
         let root_chain = Chain::parse(root_pem)?;
         let root = root_chain.first();
         let (_, root_expiry) = root_chain.validity_at(plan.now_secs)?;
@@ -215,7 +215,8 @@ impl<'r> Signer<'r> {
         let ca = self.chain.first();
         // The list is backdated for slow clocks, but not to before a revocation that it contains.
         let (this_update, next_update) = period(now_secs, CRL_LIFETIME_SECS);
-        let this_update = revoked.iter().map(|entry| entry.at_secs).fold(this_update, u64::max).min(now_secs);
+        let this_update =
+            revoked.iter().map(|entry| entry.at_secs).fold(this_update, u64::max).min(now_secs);
         let entries = revoked
             .iter()
             .map(|entry| encode::crl_entry(entry.serial, entry.at_secs, entry.reason));

@@ -12,7 +12,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
 use super::*;
-use crate::tests::fixture::{CLUSTER, DAY, HOUR, NOW, only};
+use crate::tests::fixture::{CLUSTER, DAY, HOUR, NOW, single_der};
 
 static_assertions::assert_not_impl_any!(NewKey: std::fmt::Debug, Clone, PartialEq);
 static_assertions::assert_not_impl_any!(NewCa: std::fmt::Debug, Clone, PartialEq);
@@ -58,5 +58,5 @@ fn plan(names: &str) -> LeafPlan<'static> {
 }
 
 fn parsed(pem: &str) -> X509Certificate<'static> {
-    X509Certificate::from_der(only(pem).leak()).unwrap().1
+    X509Certificate::from_der(single_der(pem).leak()).unwrap().1
 }

@@ -50,7 +50,7 @@ fn large_messages_with_few_elements_are_accepted() {
     let text = vec![7; 1_024_000];
     let sealed = stored::Sealed { epoch: 1, nonce: vec![1; 24], text: text.into() };
     let version = stored::Version { number: 1, created_at: 1, sealed: Some(sealed), fields: None };
-    let value = stored::Value { versions: vec![version; 100], ..stored::Value::default() };
+    let value = stored::Secret { versions: vec![version; 100], ..stored::Secret::default() };
     let record = stored::snapshot_record::Record::Value(value);
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
     let decoded = decode_stored::<stored::SnapshotRecord>(&record[..]).unwrap();
@@ -66,7 +66,11 @@ fn largest_request_fits_the_storage_limit() {
     for _ in 0..OBJECTS {
         let labels = (0..13).map(label).collect();
         let spec = v1::SecretSpec { name: "n".repeat(64), labels, ..Default::default() };
-        request.values.push(v1::NewValue { spec: Some(spec), value: vec![1], ..Default::default() });
+        request.values.push(v1::NewValue {
+            spec: Some(spec),
+            value: vec![1],
+            ..Default::default()
+        });
     }
     let stored = request.values.iter().map(|value| stored::NewValue {
         id: "i".repeat(25),
@@ -97,9 +101,9 @@ fn small_messages_cannot_exceed_the_limit() {
         // An encoded element takes at least two bytes.
         let field_cost = |(_, kind): &(u32, Kind)| match kind {
             Kind::One(shape) => worst(shape),
-            Kind::List(shape) => (LIST_ROOM * shape.bytes / 2).max(worst(shape)),
+            Kind::List(shape) => (LIST_CAPACITY * shape.bytes / 2).max(worst(shape)),
             // The first entry of a map inside an element takes four bytes.
-            Kind::Map(shape) => MAP_ROOM_FIRST * shape.bytes / 4,
+            Kind::Map(shape) => MAP_CAPACITY_FIRST * shape.bytes / 4,
             Kind::Text | Kind::Texts | Kind::Numbers => 64,
         };
         shape.fields.iter().map(field_cost).max().unwrap_or_default() + BLOCK_BYTES
@@ -190,7 +194,11 @@ fn each_field_kind_has_the_expected_cost() {
         assert_eq!(estimated_bytes(&OUTSIDE, &message), cost, "{case}");
         // The next field must still be parsed correctly.
         let with_suffix = [message, field(5, b"abc")].concat();
-        assert_eq!(estimated_bytes(&OUTSIDE, &with_suffix), cost + 32, "{case}, followed by a string");
+        assert_eq!(
+            estimated_bytes(&OUTSIDE, &with_suffix),
+            cost + 32,
+            "{case}, followed by a string"
+        );
     }
 }
 
@@ -233,7 +241,10 @@ fn non_contiguous_buffers_are_rejected() {
 fn errors_have_expected_messages_and_sources() {
     use std::error::Error;
     let too_large = BoundError::TooLarge(MESSAGE_MEMORY_BYTES_MAX);
-    assert!(too_large.to_string().ends_with("more than 40 MiB: split it into smaller ones"), "{too_large}");
+    assert!(
+        too_large.to_string().ends_with("more than 40 MiB: split it into smaller ones"),
+        "{too_large}"
+    );
     assert!(BoundError::TooLarge(STORED_MEMORY_BYTES_MAX).to_string().contains(" 56 MiB"));
     assert_eq!(BoundError::Malformed.to_string(), "the message is not valid protobuf");
     assert!(too_large.source().is_none() && BoundError::Malformed.source().is_none());

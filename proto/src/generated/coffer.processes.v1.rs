@@ -327,9 +327,9 @@ pub struct TaskRecord {
     pub configs: ::core::option::Option<TaskFiles>,
     /// The version that the task should have for each of its grants, in order, or 0 for none.
     #[prost(uint32, repeated, tag = "12")]
-    pub wanted: ::prost::alloc::vec::Vec<u32>,
+    pub desired: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint32, repeated, tag = "13")]
-    pub former: ::prost::alloc::vec::Vec<u32>,
+    pub previous: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "14")]
     pub values: ::prost::alloc::vec::Vec<TaskValue>,
     /// In the order of the spec's certificates.
@@ -341,7 +341,7 @@ pub struct HeldCertificate {
     #[prost(message, optional, tag = "1")]
     pub current: ::core::option::Option<CertificateSet>,
     #[prost(message, optional, tag = "2")]
-    pub former: ::core::option::Option<CertificateSet>,
+    pub previous: ::core::option::Option<CertificateSet>,
     #[prost(uint64, tag = "3")]
     pub revision: u64,
     #[prost(uint64, tag = "4")]

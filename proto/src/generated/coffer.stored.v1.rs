@@ -322,7 +322,7 @@ pub struct SecretRotation {
     #[prost(uint64, optional, tag = "14")]
     pub retry_at: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "15")]
-    pub trouble: ::core::option::Option<CanaryFailure>,
+    pub failure: ::core::option::Option<CanaryFailure>,
     #[prost(uint32, tag = "16")]
     pub trusted_version: u32,
     #[prost(uint64, optional, tag = "17")]
@@ -516,7 +516,7 @@ pub struct Driver {
 pub struct DeletedSecret {
     /// The secret, whose last change is its deletion.
     #[prost(message, optional, tag = "1")]
-    pub secret: ::core::option::Option<Value>,
+    pub secret: ::core::option::Option<Secret>,
     #[prost(message, optional, tag = "2")]
     pub driver: ::core::option::Option<Driver>,
 }
@@ -1915,7 +1915,7 @@ pub struct AccessRequest {
     #[prost(string, tag = "2")]
     pub requester: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
-    pub wanted: ::core::option::Option<RequestedGrant>,
+    pub grant: ::core::option::Option<RequestedGrant>,
     #[prost(uint64, tag = "4")]
     pub until: u64,
     /// Absent while the request is open.
@@ -2152,11 +2152,11 @@ pub struct NodeTrust {
     #[prost(uint32, tag = "1")]
     pub issuer: u32,
     #[prost(uint64, optional, tag = "2")]
-    pub asked_secs: ::core::option::Option<u64>,
+    pub renewal_requested_secs: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "3")]
     pub ack: ::core::option::Option<RootAck>,
     #[prost(uint64, tag = "4")]
-    pub heard_secs: u64,
+    pub last_seen_secs: u64,
     #[prost(uint64, tag = "5")]
     pub rejoin_deadline_secs: u64,
 }
@@ -2421,7 +2421,7 @@ pub struct ConfirmNode {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
-    pub known: ::core::option::Option<Confirmed>,
+    pub attributes: ::core::option::Option<Confirmed>,
 }
 /// A stock Docker Engine.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2587,7 +2587,7 @@ pub struct RotateToken {
     pub sealed: ::core::option::Option<Sealed>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Value {
+pub struct Secret {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
@@ -2842,7 +2842,7 @@ pub struct Service {
     #[prost(uint64, tag = "4")]
     pub spec_index: u64,
     #[prost(message, repeated, tag = "5")]
-    pub former: ::prost::alloc::vec::Vec<FormerTask>,
+    pub earlier_specs: ::prost::alloc::vec::Vec<EarlierTaskSpec>,
     #[prost(message, optional, tag = "6")]
     pub previous: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
     #[prost(message, optional, tag = "7")]
@@ -2856,7 +2856,7 @@ pub struct Service {
 /// An earlier task spec, with the log index that introduced it. Only the task-related fields are
 /// set.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FormerTask {
+pub struct EarlierTaskSpec {
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(message, optional, tag = "2")]
@@ -3116,7 +3116,7 @@ pub struct InUse {
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Set if a change was rejected because it would break the services' files.
     #[prost(string, optional, tag = "220")]
-    pub why: ::core::option::Option<::prost::alloc::string::String>,
+    pub reason: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionRefusal {
@@ -3127,7 +3127,7 @@ pub struct VersionRefusal {
     #[prost(string, tag = "3")]
     pub version: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
-    pub why: ::prost::alloc::string::String,
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeldRefusal {
@@ -3174,7 +3174,7 @@ pub mod snapshot_record {
         #[prost(message, tag = "3")]
         Node(super::Node),
         #[prost(message, tag = "4")]
-        Value(super::Value),
+        Value(super::Secret),
         #[prost(message, tag = "5")]
         Service(super::Service),
         #[prost(message, tag = "6")]
@@ -3274,7 +3274,7 @@ pub struct SnapshotStart {
     #[prost(uint32, tag = "6")]
     pub epoch: u32,
     #[prost(uint32, tag = "7")]
-    pub wanted_epoch: u32,
+    pub requested_epoch: u32,
     #[prost(uint32, tag = "8")]
     pub oldest_epoch: u32,
     /// The log index of the last deletion of a Consul key.

@@ -1103,7 +1103,7 @@ pub struct RotationStatus {
     pub retry_at: i64,
     /// The reason that the schedule is stuck or has failed.
     #[prost(string, tag = "15")]
-    pub trouble: ::prost::alloc::string::String,
+    pub problem: ::prost::alloc::string::String,
 }
 /// Absent settings keep their values, or get their defaults in a new schedule.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2195,7 +2195,7 @@ pub struct Version {
 }
 /// A secret or a config.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Value {
+pub struct Secret {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -2371,7 +2371,7 @@ pub struct ListSecretsRequest {
 pub struct ListSecretsResponse {
     /// Plain names come first, ordered without regard to case, and then paths, ordered by bytes.
     #[prost(message, repeated, tag = "1")]
-    pub values: ::prost::alloc::vec::Vec<Value>,
+    pub values: ::prost::alloc::vec::Vec<Secret>,
     /// The full paths of the subfolders of `folder`, which count toward the page size. At the top
     /// level, they come before the plain names.
     #[prost(string, repeated, tag = "370")]
@@ -2390,7 +2390,7 @@ pub struct InspectSecretRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InspectSecretResponse {
     #[prost(message, optional, tag = "1")]
-    pub value: ::core::option::Option<Value>,
+    pub value: ::core::option::Option<Secret>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
@@ -2886,7 +2886,7 @@ pub struct Service {
     pub desired_tasks: u64,
     /// The reason why no node can accept another task, or empty if one can.
     #[prost(string, tag = "10")]
-    pub obstacle: ::prost::alloc::string::String,
+    pub blocker: ::prost::alloc::string::String,
     /// Set only for jobs.
     #[prost(message, optional, tag = "11")]
     pub job: ::core::option::Option<JobRun>,
@@ -5793,14 +5793,14 @@ pub struct AuditCursor {
     >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AuditAnswer {
-    #[prost(oneof = "audit_answer::Answer", tags = "1, 2, 3, 4")]
-    pub answer: ::core::option::Option<audit_answer::Answer>,
+pub struct AuditResponse {
+    #[prost(oneof = "audit_response::Part", tags = "1, 2, 3, 4")]
+    pub part: ::core::option::Option<audit_response::Part>,
 }
-/// Nested message and enum types in `AuditAnswer`.
-pub mod audit_answer {
+/// Nested message and enum types in `AuditResponse`.
+pub mod audit_response {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Answer {
+    pub enum Part {
         #[prost(message, tag = "1")]
         Record(super::AuditRecord),
         /// Warns that matching records may be missing, because a node is unreachable or the records were
@@ -6048,7 +6048,7 @@ pub mod audit_client {
         pub async fn query(
             &mut self,
             request: impl tonic::IntoRequest<super::AuditQuery>,
-        ) -> Reply<tonic::Streaming<super::AuditAnswer>> {
+        ) -> Reply<tonic::Streaming<super::AuditResponse>> {
             let path = PathAndQuery::from_static("/coffer.v1.Audit/Query");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
@@ -6079,7 +6079,7 @@ pub mod audit_server {
     pub const SERVICE_NAME: &str = "coffer.v1.Audit";
     pub trait Audit: Send + Sync + 'static {
         type QueryStream: tonic::codegen::tokio_stream::Stream<
-                Item = Result<super::AuditAnswer, tonic::Status>,
+                Item = Result<super::AuditResponse, tonic::Status>,
             >
             + Send
             + 'static;
@@ -7785,13 +7785,13 @@ pub struct RaftAppendRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppendResponse {
-    #[prost(oneof = "raft_append_response::Answer", tags = "1, 2, 3")]
-    pub answer: ::core::option::Option<raft_append_response::Answer>,
+    #[prost(oneof = "raft_append_response::Outcome", tags = "1, 2, 3")]
+    pub outcome: ::core::option::Option<raft_append_response::Outcome>,
 }
 /// Nested message and enum types in `RaftAppendResponse`.
 pub mod raft_append_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Answer {
+    pub enum Outcome {
         /// The log is durable up to this entry. The log ID is absent if the follower's log is empty.
         #[prost(message, tag = "1")]
         Appended(super::RaftAppended),
@@ -8049,7 +8049,7 @@ pub struct ReportResponse {
     pub has_unlock_command: bool,
     /// Whether that command would not unlock the disk.
     #[prost(bool, tag = "351")]
-    pub has_unlock_trouble: bool,
+    pub has_unlock_problem: bool,
     /// Whether this manager has stopped because its log conflicts with the leader's.
     #[prost(bool, tag = "7")]
     pub has_conflict: bool,
@@ -8897,7 +8897,7 @@ pub mod registrations_server {
 pub struct Rollout {
     /// The object as `Inspect` describes it, but never with its data.
     #[prost(message, optional, tag = "1")]
-    pub value: ::core::option::Option<Value>,
+    pub value: ::core::option::Option<Secret>,
     /// The version that a canary is testing, or else the current one.
     #[prost(uint32, tag = "2")]
     pub target: u32,
@@ -8959,7 +8959,7 @@ pub struct RolloutRecipient {
     #[prost(uint32, tag = "5")]
     pub held: u32,
     #[prost(uint32, tag = "6")]
-    pub wanted: u32,
+    pub desired: u32,
     /// The versions that it holds through other grants, such as `standby`.
     #[prost(uint32, repeated, tag = "7")]
     pub also_held: ::prost::alloc::vec::Vec<u32>,

@@ -81,7 +81,8 @@ async fn streams_carry_every_message_in_order() {
     let mut grpc = Grpc::new(Server::<(), Echo>::new(()));
     let texts = || Request::new(tokio_stream::iter([text("a"), text("b")]));
 
-    let response = client::server_streaming(&mut grpc, path("/twice"), Request::new(text("a"))).await;
+    let response =
+        client::server_streaming(&mut grpc, path("/twice"), Request::new(text("a"))).await;
     assert_eq!(joined(response.unwrap().into_inner()).await, "aa");
     let response = client::client_streaming::<Text>(&mut grpc, path("/join"), texts()).await;
     assert_eq!(response.unwrap().into_inner(), text("ab"));

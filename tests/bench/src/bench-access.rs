@@ -32,7 +32,7 @@ const BINDINGS_EACH: u32 = 10;
 const FIRST_UID: u32 = 20_000;
 const CLIENTS: usize = 64;
 /// The name prefix on which the first identity's last binding grants access.
-const OWN: &str = "team0-9";
+const ALLOWED_PREFIX: &str = "team0-9";
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -75,8 +75,10 @@ async fn main() -> Result<()> {
     let mut table =
         Table::new(&["measurement", "baseline (us)", "current (us)", "median ratio", "target"]);
     for (column, label) in ["CPU per create", "CPU per read"].into_iter().enumerate() {
-        let [baseline, current] = [0, 1].map(|side| median(pairs.iter().map(|cpu_times| cpu_times[side][column])));
-        let ratio = median(pairs.iter().map(|[baseline, current]| current[column] / baseline[column]));
+        let [baseline, current] =
+            [0, 1].map(|side| median(pairs.iter().map(|cpu_times| cpu_times[side][column])));
+        let ratio =
+            median(pairs.iter().map(|[baseline, current]| current[column] / baseline[column]));
         table.row(vec![json!(label), json!(baseline), json!(current), json!(ratio), json!("1.05")]);
     }
     for (label, micros, target) in [
@@ -95,7 +97,7 @@ async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Resu
     if has_rights {
         bind_all(&daemon).await?;
     }
-    let config = format!("{OWN}-config");
+    let config = format!("{ALLOWED_PREFIX}-config");
     Reader::new(daemon.connect().await?, &config).make(1024).await?;
     let mut channels = Vec::new();
     for _ in 0..connections(CLIENTS) {
@@ -108,7 +110,7 @@ async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Resu
     let reads = load(readers.collect(), secs, &server_pids, &[]).await?;
     let creators = channels()
         .enumerate()
-        .map(|(n, channel)| Creator::new(channel, format!("{OWN}-{n}"), 1, 1024));
+        .map(|(n, channel)| Creator::new(channel, format!("{ALLOWED_PREFIX}-{n}"), 1, 1024));
     Ok([load(creators.collect(), secs, &server_pids, &[]).await?.server_us, reads.server_us])
 }
 
@@ -160,7 +162,7 @@ fn decision_us() -> Result<f64> {
     let node = NodeId::from_entropy([1; 17]);
     for number in 0..IDENTITIES {
         let name = SubjectName::parse(&format!("person{number}"))?;
-        let mut identity = Identity::new(ObjectId::LEAST, name.clone());
+        let mut identity = Identity::new(ObjectId::MIN, name.clone());
         identity.logins.insert(Login::User(node, FIRST_UID + number));
         policy.put_identity(identity);
         for binding in bindings_of(number) {
@@ -169,7 +171,8 @@ fn decision_us() -> Result<f64> {
             policy.put_binding(Binding { subject, role: Role::Developer, names, until: FOREVER });
         }
     }
-    let requests: Vec<_> = (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
+    let requests: Vec<_> =
+        (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
     let start = Instant::now();
     let count = 1_000_000;
     for (uid, name) in requests.iter().cycle().take(count) {
@@ -184,7 +187,7 @@ fn decision_us() -> Result<f64> {
 async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
     let daemon = Daemon::init(program, dir).await?;
     bind_all(&daemon).await?;
-    for prefix in (0..99).map(|n| format!("other{n}")).chain([OWN.to_owned()]) {
+    for prefix in (0..99).map(|n| format!("other{n}")).chain([ALLOWED_PREFIX.to_owned()]) {
         Creator::new(daemon.connect().await?, prefix, 1_000, 64).create().await?;
     }
     let mut client = SecretsClient::new(daemon.connect_as(FIRST_UID).await?);
@@ -195,7 +198,10 @@ async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
         latencies.push(start.elapsed());
         assert!(
             listed.len() == 100
-                && listed.iter().flat_map(|secret| &secret.spec).all(|spec| spec.name.starts_with(OWN))
+                && listed
+                    .iter()
+                    .flat_map(|secret| &secret.spec)
+                    .all(|spec| spec.name.starts_with(ALLOWED_PREFIX))
         );
     }
     Ok(latencies.percentiles([0.5])[0])

@@ -57,7 +57,10 @@ async fn main() -> Result<()> {
         if !output.status.success() {
             return Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)).into());
         }
-        Ok((started.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout).lines().count()))
+        Ok((
+            started.elapsed().as_secs_f64(),
+            String::from_utf8_lossy(&output.stdout).lines().count(),
+        ))
     };
     let time_to_success = async |line: &str, started: Instant| loop {
         match coffer(line) {
@@ -123,7 +126,7 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
     let node = Some(files.membership.node);
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
     let audit = coffer_manager::audit::open(
-        &files.folder,
+        &files.dir,
         &key,
         Settings { max_bytes: AUDIT_MAX_BYTES, ..Settings::default() },
     )?;

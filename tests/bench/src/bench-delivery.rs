@@ -53,8 +53,7 @@ struct Args {
 
 fn main() -> Result<(), Failure> {
     let argv: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(("reader", rest)) = argv.split_first().map(|(first, rest)| (first.as_str(), rest))
-    {
+    if let Some(("reader", rest)) = argv.split_first().map(|(first, rest)| (first.as_str(), rest)) {
         return reader::run(rest);
     }
     let args = Args::parse();
@@ -97,11 +96,15 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
         }
     }
     let threads = std::num::NonZeroUsize::MIN;
-    let options =
-        coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(AcceptAll), alone: None };
+    let options = coffer_fusefs::Options {
+        key: [7; 16],
+        threads,
+        observer: Arc::new(AcceptAll),
+        owner: None,
+    };
     let filesystem = coffer_fusefs::FileSystem::start(options)?;
     let content = Arc::new(coffer_memory::Guarded::filled(64, |buffer| buffer.fill(1))?);
-    let process_before = own_memory();
+    let process_before = process_memory();
     let kernel_before = kernel_memory();
     let mut latencies = Latencies::default();
     let mut mounts = Vec::new();
@@ -125,7 +128,9 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
         latencies.push(task_start.elapsed());
     }
     let elapsed = start.elapsed();
-    let [process_kb, kernel_kb] = [own_memory() - process_before, kernel_memory() - kernel_before].map(|bytes| bytes / 1e6);
+    let [process_kb, kernel_kb] =
+        [process_memory() - process_before, kernel_memory() - kernel_before]
+            .map(|bytes| bytes / 1e6);
     row(table, "publish and mount one task's files", latencies);
     let total_ms = json!(elapsed.as_secs_f64() * 1e3);
     let single_value = |label: &str, value, unit: &str| {
@@ -140,7 +145,7 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
 }
 
 /// Returns this process's resident memory in bytes.
-fn own_memory() -> f64 {
+fn process_memory() -> f64 {
     field("/proc/self/status", &["VmRSS"])
 }
 
@@ -161,23 +166,24 @@ struct Bench<'a> {
     args: &'a Args,
     cofferd: PathBuf,
     /// A directory that holds a world-executable copy of this program, and the tasks' output.
-    place: daemon::Scratch,
+    scratch: daemon::Scratch,
 }
 
 impl<'a> Bench<'a> {
     fn new(args: &'a Args) -> Result<Self, Failure> {
         let scratch = daemon::Scratch::new(&fs::canonicalize(&args.dir)?, "tasks")?;
-        let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+        let set_mode =
+            |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         set_mode(scratch.path(), 0o755)?;
         fs::copy(std::env::current_exe()?, scratch.path().join("reader"))?;
         set_mode(&scratch.path().join("reader"), 0o755)?;
         let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
-        Ok(Self { args, cofferd, place: scratch })
+        Ok(Self { args, cofferd, scratch })
     }
 
     /// Creates the output directory for tasks in the given mode.
     fn out(&self, mode: &str) -> Result<PathBuf, Failure> {
-        let path = self.place.path().join(mode);
+        let path = self.scratch.path().join(mode);
         fs::create_dir_all(&path)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
         Ok(path)
@@ -208,7 +214,7 @@ impl<'a> Bench<'a> {
                 ..Default::default()
             });
         }
-        let program = self.place.path().join("reader").display().to_string();
+        let program = self.scratch.path().join("reader").display().to_string();
         let command =
             [program.as_str(), "reader", mode, &out_dir.display().to_string()].map(str::to_owned);
         let spec = ServiceSpec {
@@ -266,7 +272,8 @@ impl<'a> Bench<'a> {
             let before = written(&out_dir).lines().count();
             let child = daemon.child().ok_or("the supervisor has no running daemon")?;
             kill_process(child, Signal::KILL)?;
-            wait("the reader to report a stall", || written(&out_dir).lines().count() > before).await?;
+            wait("the reader to report a stall", || written(&out_dir).lines().count() > before)
+                .await?;
             sleep(Duration::from_millis(200)).await;
             let output = written(&out_dir);
             if output.contains("failed") {
@@ -299,7 +306,11 @@ impl<'a> Bench<'a> {
         };
         let observations: Vec<_> = texts(&out_dir).iter().map(parse_output).collect();
         row(table, "rotation acknowledged", acknowledged);
-        row(table, "rotation seen by three tasks on three nodes", last(&observations, &sent)?);
+        row(
+            table,
+            "rotation seen by three tasks on three nodes",
+            propagation_times(&observations, &sent)?,
+        );
         Ok(())
     }
 
@@ -341,7 +352,7 @@ impl<'a> Bench<'a> {
             observations[number].push(observation);
         }
         let label = format!("rotation seen by all {} workers", self.args.agents);
-        row(table, &label, last(&observations, &sent)?);
+        row(table, &label, propagation_times(&observations, &sent)?);
         Ok(())
     }
 
@@ -371,11 +382,15 @@ impl<'a> Bench<'a> {
 }
 
 /// Returns the time from each request until every reader had seen that value or a later one.
-fn last(observations: &[Vec<Observation>], sent: &[Observation]) -> Result<Latencies, Failure> {
+fn propagation_times(
+    observations: &[Vec<Observation>],
+    sent: &[Observation],
+) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::default();
     for (value, sent_ns) in sent {
-        let first_seen =
-            |reader: &Vec<Observation>| reader.iter().find(|(observed, _)| observed >= value).map(|(_, time_ns)| *time_ns);
+        let first_seen = |reader: &Vec<Observation>| {
+            reader.iter().find(|(observed, _)| observed >= value).map(|(_, time_ns)| *time_ns)
+        };
         let ends: Option<Vec<u128>> = observations.iter().map(first_seen).collect();
         let end = ends
             .and_then(|ends| ends.into_iter().max())

@@ -67,9 +67,9 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     let mut coffer_gaps = Vec::new();
     let mut etcd_gaps = Vec::new();
     for round in 0..args.rounds {
-        coffer_gaps.push(change(args, &mut managers, round).await?);
+        coffer_gaps.push(fail_over(args, &mut managers, round).await?);
         if let Some(etcd) = &mut etcd {
-            etcd_gaps.push(change(args, etcd, round).await?);
+            etcd_gaps.push(fail_over(args, etcd, round).await?);
         }
         eprint!("\rround {} of {}", round + 1, args.rounds);
     }
@@ -84,7 +84,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
 }
 
 /// Triggers one failover, and waits until all nodes are serving again.
-async fn change<O: FailoverCluster>(
+async fn fail_over<O: FailoverCluster>(
     args: &Args,
     nodes: &mut O,
     round: usize,
@@ -94,11 +94,14 @@ async fn change<O: FailoverCluster>(
     let signal = if args.planned { Signal::TERM } else { Signal::KILL };
     let stopped_at = writers.settled().await?;
     nodes.stop(leader, signal)?;
-    let gap =
-        if args.planned { writers.longest_gap(stopped_at).await? } else { writers.first_after(stopped_at).await? };
+    let gap = if args.planned {
+        writers.longest_gap(stopped_at).await?
+    } else {
+        writers.first_after(stopped_at).await?
+    };
     drop(writers);
     nodes.start_again(leader).await?;
-    probes::all_serve(nodes, round).await?;
+    probes::wait_until_serving(nodes, round).await?;
     Ok(gap)
 }
 

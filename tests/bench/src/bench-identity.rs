@@ -72,7 +72,9 @@ impl Measurement {
     }
 
     fn row(&self, label: &str, baseline: Option<&Self>) -> Vec<Value> {
-        let ratio = |rate: f64, statistic: fn(&Self) -> f64| baseline.map(|baseline| rate / statistic(baseline));
+        let ratio = |rate: f64, statistic: fn(&Self) -> f64| {
+            baseline.map(|baseline| rate / statistic(baseline))
+        };
         vec![
             json!(label),
             json!(self.best()),

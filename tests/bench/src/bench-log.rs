@@ -12,8 +12,8 @@ use bench::figures::{Latencies, Table, median};
 use bench::machine::Meter;
 use clap::Parser;
 use coffer_os::entropy;
+use coffer_storage::dir::RealDir;
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::RealFolder;
 use coffer_storage::log::{self, LogKey, LogWriter, Position, Record, Submission};
 use serde_json::json;
 use tokio::runtime::Runtime;
@@ -24,7 +24,7 @@ const BASELINE_BYTES: u64 = 64 << 20;
 const BLOCK: u64 = 4096;
 /// The number of entries to retain. Older ones are purged, so that segments are recycled as in the
 /// daemon.
-const KEPT: u64 = 65_536;
+const RETAINED_ENTRIES: u64 = 65_536;
 
 /// Measures the write-ahead log in isolation.
 #[derive(Parser)]
@@ -105,7 +105,8 @@ fn measure(args: &Args, runtime: &Runtime, dir: &Path) -> Result<Table, Box<dyn 
         "other CPU (%)",
     ];
     let mut table = Table::new(&headings);
-    let baseline_rates = (best(&baseline).per_second, median(baseline.iter().map(|round| round.per_second)));
+    let baseline_rates =
+        (best(&baseline).per_second, median(baseline.iter().map(|round| round.per_second)));
     add(&mut table, "baseline: write and flush", 1, &baseline, baseline_rates);
     for (callers, rounds) in args.callers.iter().zip(&results) {
         add(&mut table, "log append", *callers, rounds, baseline_rates);
@@ -118,7 +119,13 @@ fn best(rounds: &[Measurement]) -> &Measurement {
     rounds.iter().max_by(by_rate).expect("at least one round has run")
 }
 
-fn add(table: &mut Table, label: &str, callers: usize, rounds: &[Measurement], baseline_rates: (f64, f64)) {
+fn add(
+    table: &mut Table,
+    label: &str,
+    callers: usize,
+    rounds: &[Measurement],
+    baseline_rates: (f64, f64),
+) {
     let best = best(rounds);
     let median_rate = median(rounds.iter().map(|round| round.per_second));
     let other_cpu = median(rounds.iter().map(|round| round.other_cpu)) * 100.0;
@@ -186,15 +193,15 @@ fn measure_log(
         eprintln!("{fault}: {cause}");
         std::process::exit(1);
     });
-    let log_dir = Arc::new(RealFolder::open(&path)?);
+    let log_dir = Arc::new(RealDir::open(&path)?);
     let salts = Box::new(entropy::random::<32>);
     let (_, writer) = log::open(log_dir, key, log::Options::default(), salts, on_fault)?;
     let tail = Arc::new(Mutex::new(Tail { writer, next: 1 }));
     // Warm up until segments are being recycled.
-    runtime.block_on(all(&tail, callers, size, secs.div_f64(4.0)));
+    runtime.block_on(run_callers(&tail, callers, size, secs.div_f64(4.0)));
     let meter = Meter::start(&[]);
     let start = Instant::now();
-    let latencies = runtime.block_on(all(&tail, callers, size, secs));
+    let latencies = runtime.block_on(run_callers(&tail, callers, size, secs));
     let measurement = Measurement::of(latencies, start.elapsed(), &meter);
     drop(tail);
     std::fs::remove_dir_all(&path)?;
@@ -202,7 +209,12 @@ fn measure_log(
 }
 
 /// Runs all callers concurrently, each with one record in flight.
-async fn all(tail: &Arc<Mutex<Tail>>, callers: usize, size: usize, secs: Duration) -> Latencies {
+async fn run_callers(
+    tail: &Arc<Mutex<Tail>>,
+    callers: usize,
+    size: usize,
+    secs: Duration,
+) -> Latencies {
     let end = Instant::now() + secs;
     let callers: Vec<_> =
         (0..callers).map(|_| tokio::spawn(caller(Arc::clone(tail), size, end))).collect();
@@ -231,8 +243,8 @@ async fn caller(tail: Arc<Mutex<Tail>>, size: usize, end: Instant) -> Latencies 
             let index = tail.next;
             let position_at = |index| Position { term: 1, node: 1, index };
             let mut records = vec![Record::Entry(position_at(index), payload)];
-            if index.is_multiple_of(KEPT) && index > KEPT {
-                records.push(Record::Purge(position_at(index - KEPT)));
+            if index.is_multiple_of(RETAINED_ENTRIES) && index > RETAINED_ENTRIES {
+                records.push(Record::Purge(position_at(index - RETAINED_ENTRIES)));
             }
             tail.next += 1;
             tail.writer.submit(Submission { records, done: Some(on_done) });

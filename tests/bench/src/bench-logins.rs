@@ -86,9 +86,7 @@ async fn main() -> Result<()> {
             measurement.server_us,
             measurement.other_cpu * 100.0,
         ];
-        table.row(
-            values.into_iter().map(|value| json!(value)).chain([json!("1000/s")]).collect(),
-        );
+        table.row(values.into_iter().map(|value| json!(value)).chain([json!("1000/s")]).collect());
     }
     table.print(args.json);
     Ok(())

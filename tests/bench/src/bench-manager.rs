@@ -101,7 +101,8 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
         return memory(args, &cofferd, &dir, values).await;
     }
     let program = (args.batch == 1 && !args.alone).then_some(&args.etcd);
-    let new_results = |clients: &usize| Measurements { clients: *clients, coffer: vec![], etcd: vec![] };
+    let new_results =
+        |clients: &usize| Measurements { clients: *clients, coffer: vec![], etcd: vec![] };
     let mut results: Vec<Measurements> = args.clients.iter().map(new_results).collect();
     for round in 0..args.rounds {
         let (managers, session) = if args.remote {
@@ -116,14 +117,18 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
             Some(program) => Some(Etcd::start(program, &dir, args.servers).await?),
             None => None,
         };
-        let measure_coffer = |clients| ours(args, &managers, session.as_ref(), etcd.as_ref(), clients);
+        let measure_coffer = |clients| {
+            measure_coffer_load(args, &managers, session.as_ref(), etcd.as_ref(), clients)
+        };
         for measurements in &mut results {
             // Alternate which of the two systems is measured first.
             if round % 2 == 0 {
                 measurements.coffer.push(measure_coffer(measurements.clients).await?);
             }
             if let Some(etcd) = &etcd {
-                measurements.etcd.push(theirs(args, etcd, &managers, measurements.clients).await?);
+                measurements
+                    .etcd
+                    .push(measure_etcd_load(args, etcd, &managers, measurements.clients).await?);
             }
             if round % 2 == 1 {
                 measurements.coffer.push(measure_coffer(measurements.clients).await?);
@@ -182,7 +187,7 @@ fn pids(managers: &[Daemon]) -> Vec<u32> {
     managers.iter().map(Daemon::pid).collect()
 }
 
-async fn ours(
+async fn measure_coffer_load(
     args: &Args,
     managers: &[Daemon],
     session: Option<&Session>,
@@ -213,7 +218,7 @@ async fn ours(
     })
 }
 
-async fn theirs(
+async fn measure_etcd_load(
     args: &Args,
     etcd: &Etcd,
     idle_managers: &[Daemon],

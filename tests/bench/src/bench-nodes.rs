@@ -111,7 +111,7 @@ async fn measure(args: &Args, worker_runtime: &Handle) -> Result<Table, Failure>
     ]);
     let mut idle_p99 = None;
     let idle = async { Ok(()) };
-    cell(&mut table, &mut idle_p99, args, &managers, "idle", secs, idle).await?;
+    measure_during(&mut table, &mut idle_p99, args, &managers, "idle", secs, idle).await?;
     let renewal = async {
         control.send_modify(|state| state.renewals += 1);
         while renewed.load(Ordering::Relaxed) < args.nodes as u64 {
@@ -119,7 +119,7 @@ async fn measure(args: &Args, worker_runtime: &Handle) -> Result<Table, Failure>
         }
         Ok(())
     };
-    cell(
+    measure_during(
         &mut table,
         &mut idle_p99,
         args,
@@ -137,14 +137,22 @@ async fn measure(args: &Args, worker_runtime: &Handle) -> Result<Table, Failure>
         }
         Ok(())
     };
-    cell(&mut table, &mut idle_p99, args, &managers, "root CA rotation", Duration::ZERO, rotation)
-        .await?;
+    measure_during(
+        &mut table,
+        &mut idle_p99,
+        args,
+        &managers,
+        "root CA rotation",
+        Duration::ZERO,
+        rotation,
+    )
+    .await?;
     Ok(table)
 }
 
 /// Creates secrets until `event` has finished and at least `min_duration` has passed, and adds the
 /// results to the table.
-async fn cell(
+async fn measure_during(
     table: &mut Table,
     idle_p99: &mut Option<f64>,
     args: &Args,
@@ -182,8 +190,13 @@ async fn cell(
     let [p50, p99] = latencies.percentiles([0.5, 0.99]);
     let ratio = idle_p99.map(|idle| p99 / idle);
     idle_p99.get_or_insert(p99);
-    let cells =
-        [json!(elapsed_secs), json!(count / elapsed_secs), json!(p50 / 1e3), json!(p99 / 1e3), json!(ratio)];
+    let cells = [
+        json!(elapsed_secs),
+        json!(count / elapsed_secs),
+        json!(p50 / 1e3),
+        json!(p99 / 1e3),
+        json!(ratio),
+    ];
     table.row([vec![json!(label)], cells.to_vec()].concat());
     Ok(())
 }

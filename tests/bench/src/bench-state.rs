@@ -70,7 +70,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(measure(&args, &mut report))?;
     drop(runtime);
-    let client_cpu = meter.used().own;
+    let client_cpu = meter.used().client;
     let timings = applying::measure(args.secrets, args.size)?;
     let ns = |time: Duration| json!(time.as_nanos());
     report.add("State::apply of a create", ns(timings.alone), "ns");
@@ -186,12 +186,19 @@ async fn pauses(args: &Args, manager: &Daemon, report: &mut Report) -> Result<()
         creator.create().await?;
         let elapsed = sent_at.elapsed();
         let (newest, is_writing) = snapshots(&dir);
-        if was_writing || is_writing || newest != last { &mut during_snapshots } else { &mut between_snapshots }.push(elapsed);
+        if was_writing || is_writing || newest != last {
+            &mut during_snapshots
+        } else {
+            &mut between_snapshots
+        }
+        .push(elapsed);
         snapshot_count += usize::from(newest != last);
         last = newest;
     }
     report.add("snapshots taken while creating 16 KiB secrets", json!(snapshot_count), "");
-    for (latencies, phase) in [(&mut between_snapshots, "between"), (&mut during_snapshots, "during")] {
+    for (latencies, phase) in
+        [(&mut between_snapshots, "between"), (&mut during_snapshots, "during")]
+    {
         report.add(&format!("creates {phase} snapshots"), json!(latencies.count()), "");
         let [p50, p99, longest] = latencies.percentiles([0.5, 0.99, 1.0]);
         for (value, name) in [(p50, "p50"), (p99, "p99"), (longest, "max")] {

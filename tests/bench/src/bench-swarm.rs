@@ -74,7 +74,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     if let Some(list_size) = args.api {
         let managers = Daemon::cluster(&cofferd, &dir, args.servers).await?;
         let swarm = Swarm::start(&engines, &dir, args.servers).await?;
-        let options = api::ApiOptions { secs: args.secs, rounds: args.rounds, listed: list_size };
+        let options = api::ApiOptions { secs: args.secs, rounds: args.rounds, list_size };
         api::measure(&options, &managers, &swarm).await?.print(args.json);
         return Ok(());
     }
@@ -98,8 +98,8 @@ async fn rotate(
 ) -> Result<(), Box<dyn Error>> {
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let swarm = Swarm::start(engines, dir, args.servers).await?;
-    let mut swarm_times = rotating::theirs(&swarm, engines, dir, rotations).await?;
-    let mut coffer_times = rotating::ours(&managers, dir, rotations).await?;
+    let mut swarm_times = rotating::measure_swarm(&swarm, engines, dir, rotations).await?;
+    let mut coffer_times = rotating::measure_coffer(&managers, dir, rotations).await?;
     let quantiles = [0.0, 0.5, 0.99];
     let coffer_times = coffer_times.percentiles(quantiles);
     let swarm_times = swarm_times.percentiles(quantiles);
@@ -132,9 +132,9 @@ async fn measure_round(
         // Alternate which of the two systems is measured first.
         for turn in 0..2 {
             if (turn + round).is_multiple_of(2) {
-                results.coffer.push(ours(args, &managers, &swarm, clients, bytes).await?);
+                results.coffer.push(measure_coffer(args, &managers, &swarm, clients, bytes).await?);
             } else {
-                results.swarm.push(theirs(args, &swarm, &managers, clients, bytes).await?);
+                results.swarm.push(measure_swarm(args, &swarm, &managers, clients, bytes).await?);
             }
         }
     }
@@ -145,7 +145,7 @@ fn pids(managers: &[Daemon]) -> Vec<u32> {
     managers.iter().map(Daemon::pid).collect()
 }
 
-async fn ours(
+async fn measure_coffer(
     args: &Args,
     managers: &[Daemon],
     idle_swarm: &Swarm,
@@ -165,7 +165,7 @@ async fn ours(
     Ok(load(clients, secs, &pids(managers), &idle_swarm.pids()).await?)
 }
 
-async fn theirs(
+async fn measure_swarm(
     args: &Args,
     swarm: &Swarm,
     idle_managers: &[Daemon],

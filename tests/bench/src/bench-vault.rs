@@ -25,7 +25,7 @@ const VALUE_BYTES: usize = 1_024;
 /// The number of secrets that each client reads or overwrites in turn.
 const PATHS_PER_CLIENT: usize = 16;
 /// The numbers of nodes that the clients are spread across.
-const PLACES: [(usize, &str); 2] = [(1, "on the leader"), (3, "on all nodes")];
+const PLACEMENTS: [(usize, &str); 2] = [(1, "on the leader"), (3, "on all nodes")];
 
 /// Measures Vault's API
 #[derive(Parser)]
@@ -74,7 +74,7 @@ struct Workload {
 
 struct KvClient {
     connection: Engine,
-    work: Workload,
+    workload: Workload,
     body: String,
     sent: usize,
 }
@@ -82,15 +82,16 @@ struct KvClient {
 impl Client for KvClient {
     async fn ask(&mut self) -> Result<(), Status> {
         self.sent += 1;
-        let path = format!("/secret/data/{}/{}", self.work.folder, self.sent % self.work.paths);
-        Ok(self.connection.call(self.work.method, &path, &self.body).await.map(drop)?)
+        let path =
+            format!("/secret/data/{}/{}", self.workload.folder, self.sent % self.workload.paths);
+        Ok(self.connection.call(self.workload.method, &path, &self.body).await.map(drop)?)
     }
 }
 
 struct Bench {
     args: Args,
     managers: Vec<Daemon>,
-    ours: Servers,
+    servers: Servers,
     table: Table,
 }
 
@@ -104,10 +105,10 @@ fn main() -> Result<(), Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut bench = Bench::start(args).await?;
         if bench.args.brief {
-            bench.throughput(&bao, &PLACES[..1]).await?;
+            bench.throughput(&bao, &PLACEMENTS[..1]).await?;
         } else {
             bench.delivery(&bao).await?;
-            bench.throughput(&bao, &PLACES).await?;
+            bench.throughput(&bao, &PLACEMENTS).await?;
             bench.listing().await?;
         }
         bench.table.print(bench.args.json);
@@ -122,9 +123,10 @@ impl Bench {
         let run = |line| managers[0].coffer(line);
         let mut servers = Servers::trusting(&run("cluster api --ca")?)?;
         servers.token = run("access token create -qy bench --role developer --names secret/*")?;
-        (servers.addrs, servers.pids) = managers.iter().map(|manager| (manager.api_addr(), manager.pid())).unzip();
+        (servers.addrs, servers.pids) =
+            managers.iter().map(|manager| (manager.api_addr(), manager.pid())).unzip();
         let table = Table::new(&["measurement", "Coffer", "OpenBao", "ratio", "target"]);
-        Ok(Self { args, managers, ours: servers, table })
+        Ok(Self { args, managers, servers, table })
     }
 
     /// Times writes until the last of three tasks has read the new value.
@@ -139,7 +141,7 @@ impl Bench {
         let run = |line: &str| self.managers[0].coffer(line);
         fs::write(&ca, run("cluster api --ca")?)?;
         let put = || {
-            self.ours.set_up(
+            self.servers.set_up(
                 0,
                 "/secret/data/live",
                 json!({ "data": { "now": now_ns().to_string() } }),
@@ -163,8 +165,8 @@ impl Bench {
             from_request.push(between(start_ns, last_seen_ns(start_ns).await?));
             let mut command = Command::new(bao);
             let start_ns = now_ns();
-            command.env_clear().env("BAO_ADDR", format!("https://{}", self.ours.addrs[0]));
-            command.env("BAO_CACERT", &ca).env("BAO_TOKEN", &self.ours.token);
+            command.env_clear().env("BAO_ADDR", format!("https://{}", self.servers.addrs[0]));
+            command.env("BAO_CACERT", &ca).env("BAO_TOKEN", &self.servers.token);
             packages::run(command.args(["kv", "put", "secret/live", &format!("now={start_ns}")]))?;
             let exit_ns = now_ns();
             let end_ns = last_seen_ns(start_ns).await?;
@@ -178,11 +180,16 @@ impl Bench {
         Ok(())
     }
 
-    async fn throughput(&mut self, bao: &Path, placements: &[(usize, &str)]) -> Result<(), Failure> {
+    async fn throughput(
+        &mut self,
+        bao: &Path,
+        placements: &[(usize, &str)],
+    ) -> Result<(), Failure> {
         let cluster = OpenBaoCluster::start(bao, &self.args.dir).await?;
         let duration = Duration::from_secs_f64(self.args.secs);
-        let new_workload = |method, folder: &str, paths| Workload { method, folder: folder.into(), paths };
-        for servers in [&self.ours, &cluster.servers] {
+        let new_workload =
+            |method, folder: &str, paths| Workload { method, folder: folder.into(), paths };
+        for servers in [&self.servers, &cluster.servers] {
             for node in 0..servers.addrs.len() {
                 servers.set_up(node, "/secret/data/ready", json!({ "data": { "a": "b" } })).await?;
             }
@@ -192,7 +199,11 @@ impl Bench {
         for &(nodes, placement) in placements {
             for (label, mut workload, target) in [
                 ("reads", new_workload("GET", "read", PATHS_PER_CLIENT), ">= 1, aim 3"),
-                ("new versions", new_workload("POST", "rewritten", PATHS_PER_CLIENT), ">= 5, aim 10"),
+                (
+                    "new versions",
+                    new_workload("POST", "rewritten", PATHS_PER_CLIENT),
+                    ">= 5, aim 10",
+                ),
                 ("new paths", new_workload("POST", "", usize::MAX), ">= 5, aim 10"),
             ] {
                 let mut rounds = Vec::new();
@@ -202,15 +213,24 @@ impl Bench {
                     }
                     let rate = async |servers: &Servers| {
                         let clients = self.clients(servers, nodes, &workload).await?;
-                        Ok::<_, Failure>(load(clients, duration, &servers.pids, &[]).await?.per_second)
+                        Ok::<_, Failure>(
+                            load(clients, duration, &servers.pids, &[]).await?.per_second,
+                        )
                     };
-                    let coffer = rate(&self.ours).await?;
+                    let coffer = rate(&self.servers).await?;
                     let openbao = rate(&cluster.servers).await?;
                     rounds.push([coffer, openbao, coffer / openbao]);
                 }
-                let median_of = |column: usize| json!(median(rounds.iter().map(|round| round[column])));
+                let median_of =
+                    |column: usize| json!(median(rounds.iter().map(|round| round[column])));
                 let label = json!(format!("{label} {placement} (ops/s)"));
-                self.table.row(vec![label, median_of(0), median_of(1), median_of(2), json!(target)]);
+                self.table.row(vec![
+                    label,
+                    median_of(0),
+                    median_of(1),
+                    median_of(2),
+                    json!(target),
+                ]);
             }
         }
         Ok(())
@@ -218,8 +238,9 @@ impl Bench {
 
     async fn listing(&mut self) -> Result<(), Failure> {
         let paths = self.args.paths.div_ceil(self.args.clients);
-        self.fill(&self.ours, &Workload { method: "POST", folder: "many".into(), paths }).await?;
-        let mut connection = self.ours.connect(0).await?;
+        self.fill(&self.servers, &Workload { method: "POST", folder: "many".into(), paths })
+            .await?;
+        let mut connection = self.servers.connect(0).await?;
         for (path, count, kind) in [
             ("/secret/metadata/many/", self.args.clients, "folders"),
             ("/secret/metadata/many/0/", paths, "secrets"),
@@ -248,7 +269,7 @@ impl Bench {
         for number in 0..self.args.clients {
             clients.push(KvClient {
                 connection: servers.connect(number % nodes).await?,
-                work: Workload { folder: format!("{}/{number}", workload.folder), ..*workload },
+                workload: Workload { folder: format!("{}/{number}", workload.folder), ..*workload },
                 body: if workload.method == "GET" { String::new() } else { value.to_string() },
                 sent: 0,
             });
@@ -265,7 +286,7 @@ impl Bench {
             for mut client in self.clients(servers, 1, workload).await? {
                 client.sent = sent;
                 tasks.spawn(async move {
-                    while client.sent < client.work.paths.min(sent + BATCH) {
+                    while client.sent < client.workload.paths.min(sent + BATCH) {
                         client.ask().await?;
                     }
                     Ok::<_, Status>(())

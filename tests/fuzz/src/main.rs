@@ -107,7 +107,8 @@ fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
         .map(|entry| entry.expect("the corpus directory should be readable").path())
         .collect();
     paths.sort();
-    let read_file = |path: &Path| fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let read_file =
+        |path: &Path| fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     let mut inputs: Vec<_> = paths.iter().map(|path| read_file(path)).collect();
     for vector in vectors {
         let path = fuzz_dir.join("../../vault/vectors").join(format!("{vector}.hex"));

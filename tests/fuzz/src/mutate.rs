@@ -20,7 +20,7 @@ pub fn mutant(inputs: &[Vec<u8>], rng: &mut SeededRng) -> Vec<u8> {
 fn change(bytes: &mut Vec<u8>, inputs: &[Vec<u8>], rng: &mut SeededRng) {
     let length = bytes.len();
     // Favor the start of the input, since headers drive most parsing decisions.
-    let span = if rng.toss() { length.min(128) } else { length };
+    let span = if rng.next_bool() { length.min(128) } else { length };
     let offset = rng.below(span + 1);
     match rng.below(9) {
         0 if offset < length => bytes[offset] ^= 1 << rng.below(8),

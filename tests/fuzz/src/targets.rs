@@ -9,7 +9,7 @@ use coffer_core::access::{JwtLogin, Network, PolicyFile};
 use coffer_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target};
-use coffer_core::service::assignment::Facts;
+use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::template::{Subject, Template, TemplateLookup, WorkBudget};
 use coffer_core::time::Timestamp;
 use coffer_pki::access_token::AccessToken;
@@ -18,7 +18,7 @@ use coffer_pki::csr::{self, CSR_BYTES_MAX};
 use coffer_pki::external::{self, RequestedIdentity};
 use coffer_pki::identity::{Claim, Role};
 use coffer_pki::import::{Import, import};
-use coffer_pki::jwt::{ExpectedClaims, Jwt, KeySet, discovered};
+use coffer_pki::jwt::{ExpectedClaims, Jwt, KeySet, discovered_url};
 use coffer_pki::key::KeyDocument;
 use coffer_pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
 use coffer_pki::pem::{encode_url, pem_to_der};
@@ -293,7 +293,7 @@ pub fn jwt(data: &[u8]) {
     if let Ok(keys) = KeySet::parse(data) {
         assert_eq!(KeySet::parse(keys.to_json().as_bytes()), Ok(keys));
     }
-    if let Err(error) = discovered(data, "https://ci", "jwks_uri") {
+    if let Err(error) = discovered_url(data, "https://ci", "jwks_uri") {
         assert!(!error.to_string().contains(char::is_control));
     }
     if let Ok(login) = JwtLogin::parse(&text) {
@@ -348,8 +348,13 @@ pub fn template(data: &[u8]) {
     let labels = BTreeMap::from([("tier".to_owned(), "front".to_owned())]);
     let labels = Labels::parse(labels).expect("the labels should be valid");
     let service = ServiceId::from_entropy([1; 17]);
-    let facts =
-        Facts { service, service_name: "web".to_owned(), labels, slot: 1, team: String::new() };
+    let facts = TaskMetadata {
+        service,
+        service_name: "web".to_owned(),
+        labels,
+        slot: 1,
+        team: String::new(),
+    };
     let subject = Subject {
         task: TaskId::from_entropy([2; 17]),
         facts: &facts,

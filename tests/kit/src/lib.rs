@@ -8,11 +8,11 @@ use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::leaf::{LeafPlan, Role, issue_leaf};
 use coffer_pki::root::{RootPlan, issue_root};
 use data_encoding::HEXLOWER;
-pub use tempfile::TempDir as TestFolder;
+pub use tempfile::TempDir as TestDir;
 
 /// Creates a temporary directory that is removed on drop.
-pub fn folder() -> TestFolder {
-    TestFolder::with_prefix("coffer-unit-").unwrap()
+pub fn temp_dir() -> TestDir {
+    TestDir::with_prefix("coffer-unit-").unwrap()
 }
 
 fn vector_path(name: &str) -> PathBuf {

@@ -17,7 +17,7 @@ enum DirectoryChange {
     Made(PathBuf),
     Renamed { from: PathBuf, to: PathBuf, replaced: Option<PathBuf> },
     Exchanged(PathBuf, PathBuf),
-    Removed { path: PathBuf, kept: PathBuf },
+    Removed { path: PathBuf, trash_path: PathBuf },
 }
 
 /// The state of all files on the disk.
@@ -35,7 +35,7 @@ pub(super) struct Files {
 
 impl Files {
     /// Wraps an existing backing directory, and creates the trash directory next to it.
-    pub(super) fn below(root: &Path) -> Self {
+    pub(super) fn with_root(root: &Path) -> Self {
         let trash = root.with_extension("trash");
         fs::create_dir(&trash).expect("the scratch directory should be writable");
         let mut files = Self {
@@ -83,7 +83,7 @@ impl Files {
     }
 
     /// Records that flushing a file's data failed.
-    pub(super) fn lose(&mut self, number: u64) {
+    pub(super) fn mark_lost(&mut self, number: u64) {
         let Ok(file) = self.path(number).and_then(|path| open(&path)) else { return };
         self.changes(number).mark_lost(&file).expect("the backing directory should be usable");
     }
@@ -96,7 +96,7 @@ impl Files {
             .partition(|(parent, _)| *parent == dir);
         self.pending_changes = rest;
         for (_, change) in durable {
-            let (DirectoryChange::Removed { kept: trash_path, .. }
+            let (DirectoryChange::Removed { trash_path, .. }
             | DirectoryChange::Renamed { replaced: Some(trash_path), .. }) = change
             else {
                 continue;
@@ -105,26 +105,26 @@ impl Files {
         }
     }
 
-    fn note(&mut self, path: &Path, change: DirectoryChange) {
+    fn record_change(&mut self, path: &Path, change: DirectoryChange) {
         let dir = path.parent().expect("a path under the root has a parent").to_owned();
         self.pending_changes.push((dir, change));
     }
 
     /// Records the creation of a file or directory.
-    pub(super) fn made(&mut self, path: &Path) -> u64 {
-        self.note(path, DirectoryChange::Made(path.to_owned()));
+    pub(super) fn record_creation(&mut self, path: &Path) -> u64 {
+        self.record_change(path, DirectoryChange::Made(path.to_owned()));
         self.number(path)
     }
 
     /// Removes a file or an empty directory.
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
-        let trash_path = self.keep(path)?;
-        self.note(path, DirectoryChange::Removed { path: path.to_owned(), kept: trash_path });
+        let trash_path = self.move_to_trash(path)?;
+        self.record_change(path, DirectoryChange::Removed { path: path.to_owned(), trash_path });
         Ok(())
     }
 
     /// Moves `path` to the trash directory, and returns its new path.
-    fn keep(&mut self, path: &Path) -> io::Result<PathBuf> {
+    fn move_to_trash(&mut self, path: &Path) -> io::Result<PathBuf> {
         let trash_path = self.trash.join(crate::scratch::random_name());
         fs::rename(path, &trash_path)?;
         self.moved(path, &trash_path);
@@ -134,24 +134,24 @@ impl Files {
     /// Renames a file or directory.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         fs::symlink_metadata(from)?;
-        let replaced = if to.exists() { Some(self.keep(to)?) } else { None };
+        let replaced = if to.exists() { Some(self.move_to_trash(to)?) } else { None };
         fs::rename(from, to)?;
         self.moved(from, to);
         let from = from.to_owned();
         let destination = to.to_owned();
-        self.note(to, DirectoryChange::Renamed { from, to: destination, replaced });
+        self.record_change(to, DirectoryChange::Renamed { from, to: destination, replaced });
         Ok(())
     }
 
     /// Swaps two paths.
     pub(super) fn exchange(&mut self, first: &Path, second: &Path) -> io::Result<()> {
         self.swap(first, second)?;
-        self.note(first, DirectoryChange::Exchanged(first.to_owned(), second.to_owned()));
+        self.record_change(first, DirectoryChange::Exchanged(first.to_owned(), second.to_owned()));
         Ok(())
     }
 
     fn swap(&mut self, first: &Path, second: &Path) -> io::Result<()> {
-        let temp_path = self.keep(first)?;
+        let temp_path = self.move_to_trash(first)?;
         fs::rename(second, first)?;
         self.moved(second, first);
         fs::rename(&temp_path, second)?;
@@ -216,7 +216,7 @@ impl Files {
             DirectoryChange::Exchanged(first, second) => {
                 self.swap(&first, &second).ok();
             }
-            DirectoryChange::Removed { path, kept: trash_path } => {
+            DirectoryChange::Removed { path, trash_path } => {
                 fs::rename(&trash_path, &path).ok();
             }
         }

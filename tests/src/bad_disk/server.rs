@@ -57,7 +57,7 @@ impl Server {
         Ok(())
     }
 
-    fn keep(&self, file: File) -> FileHandle {
+    fn insert_handle(&self, file: File) -> FileHandle {
         let handle = self.next_handle.fetch_add(1, Ordering::Relaxed);
         lock(&self.open).insert(handle, Arc::new(file));
         FileHandle(handle)
@@ -68,7 +68,7 @@ impl Server {
         handles.get(&handle.0).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn look(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
+    fn lookup_attr(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
         let path = self.child(parent, name)?;
         let metadata = fs::symlink_metadata(&path)?;
         Ok(attr(lock(&self.shared.files).number(&path), &metadata))
@@ -85,17 +85,17 @@ impl Server {
         let mut options = File::options();
         let file = options.read(true).write(true).create_new(true).mode(mode).open(&path)?;
         file.set_permissions(fs::Permissions::from_mode(mode & 0o7777))?;
-        let number = lock(&self.shared.files).made(&path);
+        let number = lock(&self.shared.files).record_creation(&path);
         self.shared.count_change(name);
         Ok((attr(number, &file.metadata()?), file))
     }
 
-    fn make_folder(&self, parent: INodeNo, name: &OsStr, mode: u32) -> io::Result<FileAttr> {
+    fn make_dir(&self, parent: INodeNo, name: &OsStr, mode: u32) -> io::Result<FileAttr> {
         self.may_change(true)?;
         let path = self.child(parent, name)?;
         fs::create_dir(&path)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(mode & 0o7777))?;
-        let number = lock(&self.shared.files).made(&path);
+        let number = lock(&self.shared.files).record_creation(&path);
         Ok(attr(number, &fs::symlink_metadata(&path)?))
     }
 
@@ -135,7 +135,7 @@ impl Server {
     }
 
     /// Completes a flush immediately, after a delay, or once the disk stops hanging.
-    fn settle(&self, flush: PendingFlush) {
+    fn schedule_flush(&self, flush: PendingFlush) {
         let faults = self.shared.faults();
         if faults.hangs {
             lock(&self.shared.waiting).push(flush);
@@ -173,14 +173,14 @@ fn attr(number: u64, metadata: &Metadata) -> FileAttr {
     }
 }
 
-fn answer(result: io::Result<()>, reply: ReplyEmpty) {
+fn reply_empty(result: io::Result<()>, reply: ReplyEmpty) {
     match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(errno(&error)),
     }
 }
 
-fn answer_entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
+fn reply_entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
     match result {
         Ok(attr) => reply.entry(&NO_CACHE, &attr, Generation(0)),
         Err(error) => reply.error(errno(&error)),
@@ -196,7 +196,7 @@ fn errno(error: &io::Error) -> Errno {
 
 impl Filesystem for Server {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        answer_entry(self.look(parent, name), reply);
+        reply_entry(self.lookup_attr(parent, name), reply);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -239,15 +239,15 @@ impl Filesystem for Server {
         umask: u32,
         reply: ReplyEntry,
     ) {
-        answer_entry(self.make_folder(parent, name, mode & !umask), reply);
+        reply_entry(self.make_dir(parent, name, mode & !umask), reply);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.remove_entry(parent, name, false), reply);
+        reply_empty(self.remove_entry(parent, name, false), reply);
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.remove_entry(parent, name, true), reply);
+        reply_empty(self.remove_entry(parent, name, true), reply);
     }
 
     fn rename(
@@ -269,13 +269,13 @@ impl Filesystem for Server {
                 _ => files.rename(&from, &to),
             }
         });
-        answer(renamed.map(|()| self.shared.count_change(new_name)), reply);
+        reply_empty(renamed.map(|()| self.shared.count_change(new_name)), reply);
     }
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let open_file = |path| File::options().read(true).write(true).open(path);
         match self.path(ino).and_then(open_file) {
-            Ok(file) => reply.opened(self.keep(file), DIRECT_IO),
+            Ok(file) => reply.opened(self.insert_handle(file), DIRECT_IO),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -292,7 +292,7 @@ impl Filesystem for Server {
     ) {
         match self.create_file(parent, name, mode & !umask) {
             Ok((attr, file)) => {
-                reply.created(&NO_CACHE, &attr, Generation(0), self.keep(file), DIRECT_IO);
+                reply.created(&NO_CACHE, &attr, Generation(0), self.insert_handle(file), DIRECT_IO);
             }
             Err(error) => reply.error(errno(&error)),
         }
@@ -365,11 +365,11 @@ impl Filesystem for Server {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.settle(PendingFlush { ino: ino.0, is_directory: false, reply });
+        self.schedule_flush(PendingFlush { ino: ino.0, is_directory: false, reply });
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.settle(PendingFlush { ino: ino.0, is_directory: true, reply });
+        self.schedule_flush(PendingFlush { ino: ino.0, is_directory: true, reply });
     }
 
     fn readdir(

@@ -99,16 +99,18 @@ impl Changes {
         let sectors = live.chunks(SECTOR).zip(stored.chunks(SECTOR));
         // In a third of the cases, keep either all sectors or none, as when a single write was in
         // flight.
-        let keep_all = (rng.below(3) == 0).then(|| rng.toss());
+        let keep_all = (rng.below(3) == 0).then(|| rng.next_bool());
         for (sector, (live, stored)) in (0_u64..).zip(sectors) {
-            if live != stored && !keep_all.unwrap_or_else(|| rng.toss()) {
+            if live != stored && !keep_all.unwrap_or_else(|| rng.next_bool()) {
                 file.write_all_at(stored, sector * as_u64(SECTOR))?;
             }
         }
         for (sector, stored) in &self.lost {
             file.write_all_at(stored, sector * as_u64(SECTOR))?;
         }
-        if let Some(first) = self.changes.first().filter(|_| !keep_all.unwrap_or_else(|| rng.toss())) {
+        if let Some(first) =
+            self.changes.first().filter(|_| !keep_all.unwrap_or_else(|| rng.next_bool()))
+        {
             file.set_len(first.length_before)?;
         }
         Ok(())

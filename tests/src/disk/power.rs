@@ -30,9 +30,9 @@ pub enum CrashOutcome {
 /// A replay of a recording, one operation at a time.
 pub struct Outage {
     operations: Vec<Operation>,
-    at: usize,
+    position: usize,
     /// The durable contents.
-    safe: Image,
+    durable: Image,
     /// The contents that a reader sees.
     live: Image,
     /// Operations that may be lost, oldest first.
@@ -43,12 +43,12 @@ impl Outage {
     /// Starts before the first operation of a disk's recording.
     pub fn of(disk: &FaultyDisk) -> Self {
         let (durable, operations) = disk.recording();
-        Self { operations, at: 0, live: durable.clone(), safe: durable, pending: Vec::new() }
+        Self { operations, position: 0, live: durable.clone(), durable, pending: Vec::new() }
     }
 
     /// Returns the number of operations replayed so far.
     pub fn position(&self) -> usize {
-        self.at
+        self.position
     }
 
     /// Returns the operations that are not yet durable.
@@ -58,30 +58,30 @@ impl Outage {
 
     /// Replays the next operation.
     pub fn step(&mut self) -> Option<Operation> {
-        let operation = self.operations.get(self.at)?.clone();
+        let operation = self.operations.get(self.position)?.clone();
         match &operation {
             Operation::Flush { file } => self.settle(*file, true),
             Operation::Lost { file } => self.settle(*file, false),
-            Operation::FlushNames { folder: dir } => {
+            Operation::FlushNames { dir } => {
                 let (names, rest) = self.split(|operation| is_name_in(operation, dir));
-                names.iter().for_each(|index| self.safe.apply(&self.operations[*index]));
+                names.iter().for_each(|index| self.durable.apply(&self.operations[*index]));
                 self.pending = rest;
             }
             Operation::Mark(_) => {}
             Operation::Create { .. }
             | Operation::Write { .. }
             | Operation::Rename { .. }
-            | Operation::Remove { .. } => self.pending.push(self.at),
+            | Operation::Remove { .. } => self.pending.push(self.position),
         }
         self.live.apply(&operation);
-        self.at += 1;
+        self.position += 1;
         Some(operation)
     }
 
     fn settle(&mut self, file: usize, is_durable: bool) {
         let (writes, rest) = self.split(|operation| is_write(operation, Some(file)));
         for index in writes.into_iter().filter(|_| is_durable) {
-            self.safe.apply(&self.operations[index]);
+            self.durable.apply(&self.operations[index]);
         }
         self.pending = rest;
     }
@@ -94,12 +94,12 @@ impl Outage {
     /// still not durable.
     pub fn killed(&self) -> FaultyDisk {
         let pending = self.pending().into_iter().cloned().collect();
-        FaultyDisk::resumed(self.safe.clone(), pending, self.live.clone())
+        FaultyDisk::resumed(self.durable.clone(), pending, self.live.clone())
     }
 
     /// Returns the disk's contents after a power loss, given an outcome for each pending operation.
     pub fn image(&self, outcomes: &[CrashOutcome]) -> Image {
-        let mut image = self.safe.clone();
+        let mut image = self.durable.clone();
         for (index, outcome) in self.pending.iter().zip(outcomes) {
             apply(&mut image, &self.operations[*index], *outcome);
         }
@@ -120,7 +120,8 @@ impl Outage {
         let mut images = Vec::new();
         if count <= ALL_SUBSETS {
             for subset in 0_u32..1 << count {
-                let outcomes: Vec<_> = (0..count).map(|index| member(subset, index)).collect();
+                let outcomes: Vec<_> =
+                    (0..count).map(|index| subset_outcome(subset, index)).collect();
                 images.push(self.image(&outcomes));
             }
         } else {
@@ -147,7 +148,8 @@ impl Outage {
             return Vec::new();
         };
         let step = if bytes.len() <= 3 * PAGE { SECTOR } else { PAGE };
-        let mut outcomes: Vec<_> = (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
+        let mut outcomes: Vec<_> =
+            (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
         for unit in [SECTOR, PAGE] {
             outcomes.push(CrashOutcome::Units { bytes: unit, bits: rng.number() });
             // Also try losing only the first unit, and losing only the last one.
@@ -175,7 +177,7 @@ fn is_name_in(operation: &Operation, dir: &str) -> bool {
     name.strip_prefix(dir).is_some_and(|rest| !rest.contains('/'))
 }
 
-fn member(subset: u32, index: usize) -> CrashOutcome {
+fn subset_outcome(subset: u32, index: usize) -> CrashOutcome {
     if subset >> index & 1 == 1 { CrashOutcome::Kept } else { CrashOutcome::Lost }
 }
 

@@ -34,7 +34,7 @@ impl SeededRng {
     }
 
     /// Returns a random boolean.
-    pub fn toss(&mut self) -> bool {
+    pub fn next_bool(&mut self) -> bool {
         self.number() & 1 == 1
     }
 

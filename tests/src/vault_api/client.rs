@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::{api_addr, token};
-use crate::node::clean;
+use crate::node::clean_command;
 use crate::scratch::random_name;
 use crate::wait::WAIT_TIMEOUT;
 use crate::{Node, wait_for};
@@ -144,7 +144,7 @@ impl Client {
     /// Builds a command with this client's `VAULT_ADDR`, `VAULT_CACERT` and `VAULT_TOKEN`, and none
     /// of the user's own settings for Vault.
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = clean(program.as_ref());
+        let mut command = clean_command(program.as_ref());
         for (name, _) in std::env::vars_os() {
             if ["VAULT_", "BAO_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 command.env_remove(name);

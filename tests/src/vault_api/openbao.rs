@@ -3,7 +3,7 @@
 use std::process::{Child, Stdio};
 
 use super::Client;
-use crate::node::own_address;
+use crate::node::unique_address;
 use crate::{programs, wait_until};
 
 /// An in-memory OpenBao with KV v2 at `secret/`. It is killed on drop.
@@ -16,7 +16,7 @@ pub struct OpenBao {
 impl OpenBao {
     /// Starts a server and waits until it is ready.
     pub fn for_test() -> Self {
-        let addr = own_address();
+        let addr = unique_address();
         let client = Client::plain(addr.clone()).with_token("root");
         let mut command = client.command(programs::bao());
         command.args(["server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root"]);

@@ -21,7 +21,12 @@ fn keys_are_locked_and_excluded_from_dumps() {
     }
     for region in regions(daemon.pid()).unwrap() {
         let has_flag = |name: &str| region.flags.iter().any(|flag| flag == name);
-        assert_eq!(has_flag("wf"), has_flag("lo"), "guarded pages should be locked: {}", region.line);
+        assert_eq!(
+            has_flag("wf"),
+            has_flag("lo"),
+            "guarded pages should be locked: {}",
+            region.line
+        );
         assert_eq!(
             has_flag("wf"),
             has_flag("dd"),

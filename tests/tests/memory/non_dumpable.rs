@@ -7,7 +7,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use coffer_tests::node::{clean, is_root};
+use coffer_tests::node::{clean_command, is_root};
 use coffer_tests::{Daemon, Node, Run, binaries, needs, wait_until};
 use rustix::process::Signal;
 
@@ -15,8 +15,8 @@ use rustix::process::Signal;
 const UNPRIVILEGED_UID: u32 = 61_238;
 
 /// Wraps `command` in a shell that runs `setup` before it.
-fn after(setup: &str, command: &Command) -> Command {
-    let mut shell = clean(Path::new("sh"));
+fn with_setup(setup: &str, command: &Command) -> Command {
+    let mut shell = clean_command(Path::new("sh"));
     shell.args(["-c", &format!("{setup}; exec \"$0\" \"$@\"")]);
     shell.arg(command.get_program()).args(command.get_args());
     shell
@@ -27,9 +27,9 @@ fn after(setup: &str, command: &Command) -> Command {
 fn crashing_daemon_never_dumps_core() {
     let node = Node::for_test();
     let raise_limit = "ulimit -c unlimited 2>/dev/null || ulimit -c $(ulimit -Hc)";
-    let mut command = after(raise_limit, &node.cofferd());
+    let mut command = with_setup(raise_limit, &node.cofferd());
     // With a plain core pattern, a dump would be written to the working directory.
-    command.current_dir(node.scratch().folder());
+    command.current_dir(node.scratch().dir());
     let daemon = Daemon::start(&node, command);
     node.coffer(&["cluster", "init"]).assert_ok();
     let limits = fs::read_to_string(format!("/proc/{}/limits", daemon.pid())).unwrap();
@@ -39,7 +39,7 @@ fn crashing_daemon_never_dumps_core() {
     let exited = daemon.stop_with(Signal::ABORT);
     assert_eq!(exited.status.signal(), Some(Signal::ABORT.as_raw()));
     assert!(!exited.status.core_dumped());
-    let entries = fs::read_dir(node.scratch().folder()).unwrap().flatten();
+    let entries = fs::read_dir(node.scratch().dir()).unwrap().flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
     assert_eq!(names.filter(|name| name.starts_with("core")).collect::<Vec<_>>(), [""; 0]);
 }
@@ -66,7 +66,7 @@ fn rootless(node: &Node) -> Rootless {
     let mut command = node.cofferd_at(&cofferd);
     if is_root() {
         command.arg("--rootless");
-        let dir = node.scratch().folder();
+        let dir = node.scratch().dir();
         std::os::unix::fs::chown(dir, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
     let log = fs::File::create(node.scratch().path("log")).unwrap();
@@ -80,8 +80,8 @@ fn rootless(node: &Node) -> Rootless {
 }
 
 /// Tries to read one of a process's `/proc` files as the same user.
-fn reading(pid: u32, file: &str) -> Run {
-    let mut command = clean(Path::new("head"));
+fn read_proc_file(pid: u32, file: &str) -> Run {
+    let mut command = clean_command(Path::new("head"));
     command.args(["-c", "1", &format!("/proc/{pid}/{file}")]).env("LC_ALL", "C");
     Run::of(as_user(&mut command), b"")
 }
@@ -95,18 +95,18 @@ fn same_user_cannot_read_daemon_memory() {
     });
     let daemon = rootless(&node);
     for file in ["mem", "maps", "environ", "auxv", "io", "syscall", "stack"] {
-        let run = reading(daemon.child.id(), file);
+        let run = read_proc_file(daemon.child.id(), file);
         assert!(run.code == Some(1) && run.stdout.is_empty(), "{file}: {run:?}");
         let refusals = ["Permission denied", "Operation not permitted"];
         assert!(refusals.iter().any(|text| run.stderr.contains(text)), "{file}: {run:?}");
     }
-    let descriptors = reading(daemon.child.id(), "fd/0");
+    let descriptors = read_proc_file(daemon.child.id(), "fd/0");
     assert_eq!(descriptors.code, Some(1), "{descriptors:?}");
     // As a control, check that an ordinary dumpable process can be read in the same way.
-    let mut control = clean(Path::new("sleep"));
+    let mut control = clean_command(Path::new("sleep"));
     let mut control = as_user(control.arg("1000")).spawn().unwrap();
     wait_until("an ordinary process of the same user is readable", || {
-        reading(control.id(), "maps").code == Some(0)
+        read_proc_file(control.id(), "maps").code == Some(0)
     });
     control.kill().unwrap();
     control.wait().unwrap();

@@ -170,7 +170,8 @@ fn env_secret_is_erased_from_helper_processes() {
     // Use text, because an environment variable cannot hold arbitrary bytes.
     let trace = Trace::of(random_text().repeat(9).as_bytes());
     node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).assert_ok();
-    let create_args = ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
+    let create_args =
+        ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
     let command = ["--", "sh", "-c", "echo ${#DB}; exec sleep 1000"];
     node.coffer(&[&create_args[..], &command].concat()).assert_ok();
     node.logs_with("web", "70000");

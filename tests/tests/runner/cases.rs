@@ -59,7 +59,8 @@ async fn only_three_descriptors_are_inherited() {
     let leaked = rustix::fs::open("/etc/passwd", flags, rustix::fs::Mode::empty()).unwrap();
     for user in [DYNAMIC, ROOT] {
         let listing = task_stdout(shell(user, "ls -l /proc/self/fd | grep -v /proc/")).await;
-        let targets: Vec<&str> = listing.lines().filter_map(|line| line.split(' ').next_back()).collect();
+        let targets: Vec<&str> =
+            listing.lines().filter_map(|line| line.split(' ').next_back()).collect();
         assert_eq!(targets.len(), 4, "{listing}");
         assert!(targets[1] == "/dev/null" && targets[2].starts_with("pipe:"), "{listing}");
     }
@@ -71,7 +72,10 @@ async fn daemon_process_state_is_not_inherited() {
                   cut -d ' ' -f 6 /proc/$$/stat; grep -E 'Sig(Blk|Ign)' /proc/self/status";
     let out = task_stdout(LaunchSpec { workdir: "/usr".into(), ..shell(DYNAMIC, script) }).await;
     let empty_mask = "0000000000000000";
-    assert_eq!(out, format!("0022\n0\n0\n/usr\n0\n1\nSigBlk:\t{empty_mask}\nSigIgn:\t{empty_mask}\n"));
+    assert_eq!(
+        out,
+        format!("0022\n0\n0\n/usr\n0\n1\nSigBlk:\t{empty_mask}\nSigIgn:\t{empty_mask}\n")
+    );
     // If the kernel supports keyrings, the task must hold only its own session keyring.
     let keyrings = task_stdout(shell(DYNAMIC, "cat /proc/keys || true")).await;
     assert!(!keyrings.contains("_uid"), "{keyrings}");
@@ -97,7 +101,8 @@ async fn secret_is_available_as_variable_and_file() {
         LaunchSpec { variables, ..spec }
     };
     for user in [DYNAMIC, ROOT] {
-        let out = task_stdout(with_variable("s", shell(user, "echo $PW; cat /run/secrets/s"))).await;
+        let out =
+            task_stdout(with_variable("s", shell(user, "echo $PW; cat /run/secrets/s"))).await;
         assert_eq!(out, format!("{SECRET}\n{SECRET}"));
     }
     let error = start(&with_variable("none", spec(DYNAMIC, &["true"]))).await.err().unwrap();
@@ -110,7 +115,8 @@ async fn secret_is_available_as_variable_and_file() {
 async fn task_can_have_its_own_hostname() {
     let hostname = Some("web-1.example".to_owned());
     for user in [DYNAMIC, ROOT] {
-        let with_hostname = LaunchSpec { hostname: hostname.clone(), ..spec(user, &["uname", "-n"]) };
+        let with_hostname =
+            LaunchSpec { hostname: hostname.clone(), ..spec(user, &["uname", "-n"]) };
         assert_eq!(task_stdout(with_hostname).await, "web-1.example\n");
     }
     let nodename = rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -129,8 +129,7 @@ pub(crate) fn silent_mount() -> Option<(OwnedFd, fs::File)> {
     let device = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
     let fd = device.as_raw_fd().to_string();
-    let options =
-        [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")];
+    let options = [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")];
     for (key, value) in options {
         rustix::mount::fsconfig_set_string(context.as_fd(), key, value).unwrap();
     }
@@ -156,7 +155,8 @@ pub(crate) async fn run_task(spec: LaunchSpec) -> FinishedTask {
     let TaskOutput { mut stdout, mut stderr } = task.take_output().unwrap();
     let mut out = String::new();
     let mut err = String::new();
-    let (stdout_result, stderr_result) = tokio::join!(stdout.read_to_string(&mut out), stderr.read_to_string(&mut err));
+    let (stdout_result, stderr_result) =
+        tokio::join!(stdout.read_to_string(&mut out), stderr.read_to_string(&mut err));
     stdout_result.unwrap();
     stderr_result.unwrap();
     FinishedTask { exit: task.wait().await, out, err }

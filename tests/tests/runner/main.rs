@@ -53,8 +53,9 @@ fn run_selected(arguments: &[String]) -> ExitCode {
     }
     let mut selected = [cases::CASES, reach::CASES, stops::CASES].concat();
     selected.retain(|(name, _)| {
-        let matches =
-            |filter: &&str| if has_flag("--exact") { name == filter } else { name.contains(filter) };
+        let matches = |filter: &&str| {
+            if has_flag("--exact") { name == filter } else { name.contains(filter) }
+        };
         (filters.is_empty() || filters.iter().any(matches)) && !skipped.iter().any(matches)
     });
     if has_flag("--list") {

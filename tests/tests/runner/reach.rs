@@ -69,7 +69,8 @@ async fn run_contains_only_secrets() {
         let out = task_stdout(shell(user, "ls -A /run /run/secrets; cat /run/secrets/s")).await;
         assert_eq!(out, format!("/run:\nsecrets\n\n/run/secrets:\ns\n{SECRET}"));
         let mounts = task_stdout(shell(user, "grep ' /run' /proc/self/mountinfo")).await;
-        let task_mounts: Vec<_> = mounts.lines().filter(|line| !host_devices.contains(&device(line))).collect();
+        let task_mounts: Vec<_> =
+            mounts.lines().filter(|line| !host_devices.contains(&device(line))).collect();
         for line in &task_mounts {
             let options = line.split(' ').nth(5).unwrap();
             assert!(options.starts_with("ro,nosuid,nodev,noexec"), "{line}");
@@ -198,7 +199,8 @@ async fn hidden_directories_are_empty() {
         assert_eq!(out, format!("{REFUSED}umount {}: 22\n", directory.display()));
     }
     std::fs::remove_dir_all(&directory).unwrap();
-    let result = start(&LaunchSpec { hide: vec![directory.clone()], ..shell(DYNAMIC, "true") }).await;
+    let result =
+        start(&LaunchSpec { hide: vec![directory.clone()], ..shell(DYNAMIC, "true") }).await;
     let text = result.err().unwrap().to_string();
     let expected = format!(
         "hiding a directory: {}: No such file or directory (os error 2)",

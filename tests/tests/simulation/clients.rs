@@ -57,14 +57,14 @@ pub async fn create_twice(manager: &Manager) {
 pub async fn create(manager: &Manager) -> Result<(), String> {
     for key in 0..KEYS {
         let draft = draft(&name(key));
-        let start = stage().moment();
+        let start = stage().next_timestamp();
         let created =
             manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]).await;
         let created = created.map_err(|error| format!("cannot create a register: {error}"))?;
         let result = Some(CallResult { version: 1, index: created.index });
-        let end = stage().moment();
-        let kind = CallKind::Write { value: 0, answer: result };
-        lock(&stage().calls).push(Call { client: 0, manager: 0, key, start, end, what: kind });
+        let end = stage().next_timestamp();
+        let kind = CallKind::Write { value: 0, result };
+        lock(&stage().calls).push(Call { client: 0, manager: 0, key, start, end, kind });
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ impl Client {
     }
 
     fn call(&self, key: usize, start: u64, kind: CallKind) -> Call {
-        Call { client: self.node, manager: self.node, key, start, end: u64::MAX, what: kind }
+        Call { client: self.node, manager: self.node, key, start, end: u64::MAX, kind }
     }
 
     /// Writes a value that no client has written before to the config `key`.
@@ -116,13 +116,17 @@ impl Client {
         let value = stage().values.fetch_add(1, Ordering::Relaxed);
         let index = {
             let mut calls = lock(&stage().calls);
-            calls.push(self.call(key, stage().moment(), CallKind::Write { value, answer: None }));
+            calls.push(self.call(
+                key,
+                stage().next_timestamp(),
+                CallKind::Write { value, result: None },
+            ));
             calls.len() - 1
         };
         let random_id =
             || [coffer_fate::number().to_le_bytes(), coffer_fate::number().to_le_bytes()].concat();
-        let request =
-            once_in(2).then(|| RequestId(random_id().try_into().expect("two u64 values are 16 bytes")));
+        let request = once_in(2)
+            .then(|| RequestId(random_id().try_into().expect("two u64 values are 16 bytes")));
         let result = if request.is_some() && once_in(2) {
             self.rotate_twice(key, value, request).await
         } else {
@@ -132,8 +136,8 @@ impl Client {
         stage().acknowledged.fetch_add(1, Ordering::Relaxed);
         stage().note(|| format!("client {} wrote {value}: {result:?}", self.node));
         let mut calls = lock(&stage().calls);
-        calls[index].what = CallKind::Write { value, answer: Some(result) };
-        calls[index].end = stage().moment();
+        calls[index].kind = CallKind::Write { value, result: Some(result) };
+        calls[index].end = stage().next_timestamp();
     }
 
     async fn rotate(
@@ -163,7 +167,8 @@ impl Client {
         value: u64,
         request: Option<RequestId>,
     ) -> Option<CallResult> {
-        let results = tokio::join!(self.rotate(key, value, request), self.rotate(key, value, request));
+        let results =
+            tokio::join!(self.rotate(key, value, request), self.rotate(key, value, request));
         if let (Some(first), Some(second)) = results
             && first.version != second.version
         {
@@ -174,7 +179,7 @@ impl Client {
 
     /// Reads the config `key`, and records the result in the call history.
     async fn read(&self, key: usize) {
-        let start = stage().moment();
+        let start = stage().next_timestamp();
         let Ok(Ok(view)) = timeout(CALL_TIMEOUT, self.manager.read()).await else { return };
         let Ok(config) = view.state.configs().find(&name(key)) else {
             return stage().record_violation(format!("register {key} is gone"));
@@ -191,8 +196,8 @@ impl Client {
         let value = text.parse().expect("the value is a number");
         let result = CallResult { version: version.number, index: view.applied_index() };
         stage().note(|| format!("client {} read {value}: {result:?}", self.node));
-        let kind = CallKind::Read { value, answer: result };
-        let call = Call { end: stage().moment(), ..self.call(key, start, kind) };
+        let kind = CallKind::Read { value, result };
+        let call = Call { end: stage().next_timestamp(), ..self.call(key, start, kind) };
         lock(&stage().calls).push(call);
     }
 }

@@ -8,7 +8,7 @@ use coffer_core::limits::CLOCK_WRONG_NS;
 use coffer_core::secret::Class;
 use coffer_manager::RequestContext;
 
-use crate::node::chain;
+use crate::node::error_chain;
 use crate::run::{RECOVERED_WITHIN, World, check_recovery};
 use crate::stage::{below, once_in, pick, shuffled, stage};
 use crate::task::{Outcome, call};
@@ -42,7 +42,7 @@ pub fn check(world: &mut World<'_>) {
         }
     }
     stage().has_clients.store(true, Ordering::Relaxed);
-    world.pass(Duration::from_millis(4_000 + below(10_000)));
+    world.advance(Duration::from_millis(4_000 + below(10_000)));
     stage().has_clients.store(false, Ordering::Relaxed);
     faults::heal(world);
 
@@ -55,7 +55,7 @@ pub fn check(world: &mut World<'_>) {
     let deadline = world.sim.elapsed() + RECOVERED_WITHIN;
     while is_ahead_by(2 * CLOCK_WRONG_NS) {
         let outcome = world.finish(RECOVERED_WITHIN, set_time_back());
-        world.pass(Duration::from_millis(500));
+        world.advance(Duration::from_millis(500));
         if world.sim.elapsed() > deadline {
             return stage().record_violation(format!("cannot set the time back: {outcome:?}"));
         }
@@ -80,20 +80,28 @@ fn is_ahead_by(lead_ns: u64) -> bool {
 
 async fn fill_trash(node: usize) -> Outcome {
     call(node, 30_000, async |daemon| {
-        let manager = daemon.manager().map_err(chain)?;
+        let manager = daemon.manager().map_err(error_chain)?;
         let context = RequestContext::default;
         let drafts = vec![clients::draft(REMOVED)];
-        manager.create_secrets(context(), Class::Secret, drafts).await.map_err(chain)?;
-        manager.remove_secret(context(), Class::Secret, REMOVED).await.map(drop).map_err(chain)
+        manager.create_secrets(context(), Class::Secret, drafts).await.map_err(error_chain)?;
+        manager
+            .remove_secret(context(), Class::Secret, REMOVED)
+            .await
+            .map(drop)
+            .map_err(error_chain)
     })
     .await
 }
 
 async fn set_time_back() -> Outcome {
     call(pick(&stage().managers()).ok_or("no manager runs")?, 30_000, async |daemon| {
-        let manager = daemon.manager().map_err(chain)?;
+        let manager = daemon.manager().map_err(error_chain)?;
         let confirmed_time = manager.wall_time();
-        manager.set_time_back(RequestContext::default(), confirmed_time).await.map(drop).map_err(chain)
+        manager
+            .set_time_back(RequestContext::default(), confirmed_time)
+            .await
+            .map(drop)
+            .map_err(error_chain)
     })
     .await
 }

@@ -10,7 +10,7 @@ use coffer_daemon::node::{Daemon, NodeChange};
 use coffer_manager::{Locked, RequestContext, RootRotationOptions};
 
 use crate::clients;
-use crate::node::chain;
+use crate::node::error_chain;
 use crate::stage::{below, lock, once_in, stage};
 use crate::task::{Outcome, call};
 
@@ -59,15 +59,16 @@ impl Shell {
     pub async fn init(self, autolock: bool) -> Outcome {
         self.run("init", "", async move |daemon| {
             let init = daemon.init(Addresses::default(), autolock, SettingsChange::default());
-            init.await.map_err(chain)?.unlock_key.iter().for_each(save_unlock_key);
-            clients::create(&*daemon.manager().map_err(chain)?).await
+            init.await.map_err(error_chain)?.unlock_key.iter().for_each(save_unlock_key);
+            clients::create(&*daemon.manager().map_err(error_chain)?).await
         })
         .await
     }
 
     /// Runs `cluster join-token` on a manager, and then `cluster join` on this machine.
     pub async fn join(self, manager: usize, role: Role) -> Outcome {
-        let fetch_tokens = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
+        let fetch_tokens =
+            async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(error_chain);
         let tokens = call(manager, COMMAND_TIMEOUT_MS, fetch_tokens).await?;
         let (name, token) = match role {
             Role::Manager => ("join-manager", tokens.manager),
@@ -76,7 +77,7 @@ impl Shell {
         let remote = stage().addr(manager).to_string();
         self.run(name, "", async move |daemon| {
             let join = daemon.join(remote, token, Availability::Active, Addresses::default());
-            let (_, is_done) = join.await.map_err(chain)?;
+            let (_, is_done) = join.await.map_err(error_chain)?;
             if is_done { Ok(()) } else { Err("the join continues in the background".to_owned()) }
         })
         .await
@@ -88,7 +89,7 @@ impl Shell {
         self.run(name, &label(id), async move |daemon| {
             let change = NodeChange { role: Some(role), ..NodeChange::default() };
             let result = daemon.update_node(RequestContext::default(), id.as_str(), change).await;
-            result.map(drop).map_err(chain)
+            result.map(drop).map_err(error_chain)
         })
         .await
     }
@@ -97,7 +98,7 @@ impl Shell {
     pub async fn remove(self, id: NodeId) -> Outcome {
         self.run("remove", &label(id), async move |daemon| {
             let result = daemon.remove_node(RequestContext::default(), id.as_str(), true).await;
-            result.map(drop).map_err(chain)
+            result.map(drop).map_err(error_chain)
         })
         .await
     }
@@ -106,7 +107,7 @@ impl Shell {
     pub async fn leave(self, is_forced: bool) -> Outcome {
         let name = if is_forced { "leave-force" } else { "leave" };
         self.run(name, "", async move |daemon| {
-            daemon.leave(is_forced, true).await.map(drop).map_err(chain)
+            daemon.leave(is_forced, true).await.map(drop).map_err(error_chain)
         })
         .await
     }
@@ -114,9 +115,9 @@ impl Shell {
     /// Runs `node renew`.
     pub async fn renew(self, id: NodeId) -> Outcome {
         self.run("renew", &label(id), async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
+            let manager = daemon.manager().map_err(error_chain)?;
             let result = manager.request_renewal(RequestContext::default(), id.as_str()).await;
-            result.map(drop).map_err(chain)
+            result.map(drop).map_err(error_chain)
         })
         .await
     }
@@ -124,9 +125,9 @@ impl Shell {
     /// Runs `node reenroll`.
     pub async fn reenroll(self, id: NodeId) -> Outcome {
         self.run("reenroll", &label(id), async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
+            let manager = daemon.manager().map_err(error_chain)?;
             let result = manager.reenroll(RequestContext::default(), id.as_str(), 86_400).await;
-            result.map(drop).map_err(chain)
+            result.map(drop).map_err(error_chain)
         })
         .await
     }
@@ -136,8 +137,12 @@ impl Shell {
         let options =
             RootRotationOptions { is_for_all: once_in(4), ..RootRotationOptions::default() };
         self.run("rotate-root", "", async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
-            manager.rotate_root(RequestContext::default(), &options).await.map(drop).map_err(chain)
+            let manager = daemon.manager().map_err(error_chain)?;
+            manager
+                .rotate_root(RequestContext::default(), &options)
+                .await
+                .map(drop)
+                .map_err(error_chain)
         })
         .await
     }
@@ -145,8 +150,8 @@ impl Shell {
     /// Rotates the data key.
     pub async fn rotate_data_key(self) -> Outcome {
         self.run("rotate-data-key", "", async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
-            manager.rotate_keys(RequestContext::default()).await.map_err(chain)
+            let manager = daemon.manager().map_err(error_chain)?;
+            manager.rotate_keys(RequestContext::default()).await.map_err(error_chain)
         })
         .await
     }
@@ -155,8 +160,8 @@ impl Shell {
     pub async fn set_autolock(self, is_enabled: bool) -> Outcome {
         let name = if is_enabled { "autolock-on" } else { "autolock-off" };
         let pending = self.run(name, "", async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
-            manager.set_autolock(RequestContext::default(), is_enabled).await.map_err(chain)
+            let manager = daemon.manager().map_err(error_chain)?;
+            manager.set_autolock(RequestContext::default(), is_enabled).await.map_err(error_chain)
         });
         match pending.await? {
             Some(pending) => self.activate(pending).await,
@@ -167,8 +172,8 @@ impl Shell {
     /// Runs `cluster unlock-key --rotate`.
     pub async fn rotate_unlock_key(self) -> Outcome {
         let pending = self.run("rotate-unlock-key", "", async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
-            manager.rotate_unlock_key(RequestContext::default()).await.map_err(chain)
+            let manager = daemon.manager().map_err(error_chain)?;
+            manager.rotate_unlock_key(RequestContext::default()).await.map_err(error_chain)
         });
         self.activate(pending.await?).await
     }
@@ -179,8 +184,11 @@ impl Shell {
         save_unlock_key(&pending_key);
         let version = pending_key.version;
         self.run("activate-unlock-key", "", async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
-            manager.activate_unlock_key(RequestContext::default(), version).await.map_err(chain)
+            let manager = daemon.manager().map_err(error_chain)?;
+            manager
+                .activate_unlock_key(RequestContext::default(), version)
+                .await
+                .map_err(error_chain)
         })
         .await
     }

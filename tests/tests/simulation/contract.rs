@@ -29,7 +29,7 @@ pub fn check(world: &mut World<'_>) {
         // Keep a majority running, so that those nodes retain their in-memory state.
         let survivors = majority(&[]).unwrap_or_default();
         stage().nodes().filter(|node| !survivors.contains(node)).for_each(|node| stop(world, node));
-        world.pass(SURVIVOR_DELAY);
+        world.advance(SURVIVOR_DELAY);
     } else {
         stage().nodes().for_each(|node| stop(world, node));
         stage().lossy_until_ms.store(0, Ordering::Relaxed);
@@ -43,7 +43,7 @@ pub fn check(world: &mut World<'_>) {
     // Write twice, to check that no pending membership change breaks the majority after the first
     // write.
     for pause_ms in [node::UNLOCK_MS, 1_000] {
-        world.pass(Duration::from_millis(pause_ms));
+        world.advance(Duration::from_millis(pause_ms));
         if !accepts_write(world) {
             let sets = lock(&stage().ledger).sets();
             return stage()
@@ -82,7 +82,7 @@ fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
     stage().note(|| format!("contract: starting {order:?}, of which {majority:?} must suffice"));
     for node in order {
         let max_ms = if once_in(4) { START_PAUSE_MS } else { 100 };
-        world.pass(Duration::from_millis(below(max_ms)));
+        world.advance(Duration::from_millis(below(max_ms)));
         start(world, node);
     }
 }
@@ -91,11 +91,11 @@ fn accepts_write(world: &mut World<'_>) -> bool {
     // Real TCP would retransmit dropped packets, but the simulated network does not. Such a
     // connection stays stuck until its keep-alive times out, so start the deadline after that.
     let connected_ms = now_ms().max(stage().lossy_until_ms.load(Ordering::Relaxed));
-    let since = stage().moment();
+    let since = stage().next_timestamp();
     let earlier_calls = lock(&stage().calls).len();
     let is_written = || {
         let calls = &lock(&stage().calls)[earlier_calls..];
-        calls.iter().any(|call| call.start > since && call.is_write() && call.answer().is_some())
+        calls.iter().any(|call| call.start > since && call.is_write() && call.result().is_some())
     };
     let mut turn = 0;
     while now_ms() < connected_ms + WRITE_WITHIN_MS {

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use coffer_manager::CLUSTER;
-use coffer_os::state_dir::HomeError;
-use coffer_storage::folder::{Folder, StoredFile};
+use coffer_os::state_dir::StateDirError;
+use coffer_storage::dir::{Dir, StoredFile};
 use coffer_storage::home::Home;
 use coffer_tests::disk::FaultyDisk;
 use coffer_tests::disk::power::Outage;
@@ -18,7 +18,7 @@ use crate::stage::{digest_of, lock, pick, stage};
 
 /// Maps the name of each subdirectory of a state directory to a number that identifies it. Renaming
 /// a subdirectory does not change its number.
-type Folders = BTreeMap<String, u64>;
+type Dirs = BTreeMap<String, u64>;
 
 /// A simulated disk that holds one state directory. Clones refer to the same disk.
 #[derive(Clone)]
@@ -26,31 +26,31 @@ pub struct Disk {
     pub files: FaultyDisk,
     /// The history of the subdirectory names: the last flushed state, followed by each later state.
     /// Any one of these may survive a power loss.
-    folders: Arc<Mutex<Vec<Folders>>>,
+    dirs: Arc<Mutex<Vec<Dirs>>>,
 }
 
 impl Default for Disk {
     fn default() -> Self {
-        Self::new(FaultyDisk::default(), vec![Folders::new()])
+        Self::new(FaultyDisk::default(), vec![Dirs::new()])
     }
 }
 
 impl Disk {
-    fn new(files: FaultyDisk, dirs: Vec<Folders>) -> Self {
-        Self { files, folders: Arc::new(Mutex::new(dirs)) }
+    fn new(files: FaultyDisk, dirs: Vec<Dirs>) -> Self {
+        Self { files, dirs: Arc::new(Mutex::new(dirs)) }
     }
 
     /// Returns the disk as it would be after the daemon is killed. Unflushed data is still
     /// readable, but a later power loss may discard it.
     pub fn after_kill(&self) -> Self {
-        Self::new(self.outage().killed(), lock(&self.folders).clone())
+        Self::new(self.outage().killed(), lock(&self.dirs).clone())
     }
 
     /// Returns the disk as it would be after a power loss. A random part of the unflushed data
     /// survives if `keeps_any` is set. Otherwise all unflushed data is lost.
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
         let outage = self.outage();
-        let dirs = lock(&self.folders);
+        let dirs = lock(&self.dirs);
         let (image, surviving_dirs) = if keeps_any {
             (outage.any_image(&mut SeededRng::new(coffer_fate::number() | 1)), pick(&dirs))
         } else {
@@ -72,22 +72,22 @@ impl Disk {
     }
 
     fn number(&self, name: &str) -> io::Result<u64> {
-        let dirs = lock(&self.folders);
+        let dirs = lock(&self.dirs);
         let number = dirs.last().and_then(|current| current.get(name).copied());
         number.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn change(&self, description: String, change: impl FnOnce(&mut Folders)) {
+    fn change(&self, description: String, change: impl FnOnce(&mut Dirs)) {
         stage().note(|| description);
-        let mut dirs = lock(&self.folders);
+        let mut dirs = lock(&self.dirs);
         let mut next = dirs.last().cloned().unwrap_or_default();
         change(&mut next);
         dirs.push(next);
     }
 
     /// Returns the top-level files of the state directory.
-    fn top(&self) -> TracedFolder {
-        TracedFolder { name: String::new(), inner: Arc::new(self.files.clone()) }
+    fn top(&self) -> TracedDir {
+        TracedDir { name: String::new(), inner: Arc::new(self.files.clone()) }
     }
 
     fn locate(&self, path: &Path) -> io::Result<String> {
@@ -104,12 +104,12 @@ pub fn home(_state_dir: &Path) -> Box<dyn Home> {
 }
 
 impl Home for Disk {
-    fn root(&self) -> io::Result<Arc<dyn Folder>> {
+    fn root(&self) -> io::Result<Arc<dyn Dir>> {
         Ok(Arc::new(self.clone()))
     }
 
-    fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
-        self.top().folder(&self.number(name)?.to_string())
+    fn existing(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
+        self.top().subdir(&self.number(name)?.to_string())
     }
 
     fn contains(&self, path: &Path) -> bool {
@@ -117,9 +117,9 @@ impl Home for Disk {
             || self.locate(path).and_then(|file| self.files.length(&file)).is_ok()
     }
 
-    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
+    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
         let contents = self.locate(path).and_then(|file| self.files.read(&file));
-        let to_error = |source| HomeError::Io { call: "read", path: path.to_owned(), source };
+        let to_error = |source| StateDirError::Io { call: "read", path: path.to_owned(), source };
         contents.map(Zeroizing::new).map_err(to_error)
     }
 
@@ -137,7 +137,7 @@ impl Home for Disk {
     }
 }
 
-impl Folder for Disk {
+impl Dir for Disk {
     fn names(&self) -> io::Result<Vec<String>> {
         self.files.names()
     }
@@ -168,15 +168,15 @@ impl Folder for Disk {
 
     fn flush(&self) -> io::Result<()> {
         self.top().flush()?;
-        let mut dirs = lock(&self.folders);
+        let mut dirs = lock(&self.dirs);
         let stale_count = dirs.len() - 1;
         dirs.drain(..stale_count);
         Ok(())
     }
 
-    fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
+    fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
         if self.number(name).is_err() {
-            let entry = [(name.to_owned(), stage().moment())];
+            let entry = [(name.to_owned(), stage().next_timestamp())];
             self.change(format!("create {name}"), |dirs| dirs.extend(entry));
         }
         // Flush the parent directory, as the real implementation does.
@@ -190,9 +190,9 @@ impl Folder for Disk {
 }
 
 /// A directory whose changes appear in the trace.
-struct TracedFolder {
+struct TracedDir {
     name: String,
-    inner: Arc<dyn Folder>,
+    inner: Arc<dyn Dir>,
 }
 
 struct TracedFile {
@@ -208,7 +208,7 @@ fn traced<T>(operation: &str, name: &str, result: io::Result<T>) -> io::Result<T
     result
 }
 
-impl TracedFolder {
+impl TracedDir {
     fn path(&self, name: &str) -> String {
         format!("{}{name}", self.name)
     }
@@ -218,7 +218,7 @@ impl TracedFolder {
     }
 }
 
-impl Folder for TracedFolder {
+impl Dir for TracedDir {
     fn names(&self) -> io::Result<Vec<String>> {
         self.inner.names()
     }
@@ -252,10 +252,10 @@ impl Folder for TracedFolder {
         traced("flush names", &self.name, self.inner.flush())
     }
 
-    fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
+    fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
         Ok(Arc::new(Self {
             name: format!("{}/", self.path(name)),
-            inner: self.inner.folder(name)?,
+            inner: self.inner.subdir(name)?,
         }))
     }
 

@@ -41,14 +41,14 @@ pub fn inject_faults(world: &mut World<'_>, duration: Duration) {
         if world.sim.elapsed() >= end {
             return;
         }
-        one(world, below(KINDS), victim());
-        world.pass(Duration::from_millis(100 + below(FAULT_DURATION_MS)));
+        inject_fault(world, below(KINDS), victim());
+        world.advance(Duration::from_millis(100 + below(FAULT_DURATION_MS)));
         // Sometimes skip healing, so that the next fault overlaps this one.
         if !once_in(3) {
             heal(world);
             stage().nodes().filter(|node| !stays_down(*node)).for_each(|node| start(world, node));
             stage().has_active_fault.store(stage().nodes().any(stays_down), Ordering::Relaxed);
-            world.pass(Duration::from_millis(below(1_500)));
+            world.advance(Duration::from_millis(below(1_500)));
         }
     }
 }
@@ -62,21 +62,21 @@ fn await_change(world: &mut World<'_>) {
     let changes = || lock(&stage().ledger).changes();
     let before = changes() + below(3);
     world.until(CHANGE_WITHIN, || changes() > before);
-    world.pass(Duration::from_millis(below(16)));
+    world.advance(Duration::from_millis(below(16)));
 }
 
 fn wait_until_faults_resume(world: &mut World<'_>) {
     let has_resumed = || !stage().are_faults_paused.load(Ordering::Relaxed);
-    world.must("a manager leaves a calm cluster", FAULT_PAUSE_MAX, has_resumed);
+    world.require("a manager leaves a calm cluster", FAULT_PAUSE_MAX, has_resumed);
 }
 
 /// Picks the leader half of the time, and a random machine otherwise.
 fn victim() -> usize {
-    let random_node = stage().any();
+    let random_node = stage().random_node();
     if once_in(2) { stage().leader().unwrap_or(random_node) } else { random_node }
 }
 
-fn one(world: &mut World<'_>, kind: u64, victim: usize) {
+fn inject_fault(world: &mut World<'_>, kind: u64, victim: usize) {
     stage().note(|| format!("fault {kind} on {victim}"));
     let others = || stage().nodes().filter(move |other| *other != victim).map(host);
     let machine = &stage().machines[victim];
@@ -125,13 +125,13 @@ fn may_stay_down(node: usize) -> bool {
 /// Kills the process. Its unflushed writes remain readable, but may be lost later.
 fn kill(world: &mut World<'_>, node: usize) {
     let disk = lock(&stage().machines[node].disk).after_kill();
-    end(world, node, disk);
+    crash_with_disk(world, node, disk);
 }
 
 /// Cuts power. The disk keeps a random part of the unflushed data, or none of it.
 fn cut_power(world: &mut World<'_>, node: usize, keeps_any: bool) {
     let disk = lock(&stage().machines[node].disk).after_power_loss(keeps_any);
-    end(world, node, disk);
+    crash_with_disk(world, node, disk);
 }
 
 /// Cuts power to all machines right after an acknowledgment, to expose any write that was not yet
@@ -147,12 +147,14 @@ fn cut_all_power(world: &mut World<'_>) {
 /// Slows down every disk, and then cuts power to all machines at once.
 fn cut_power_of_slow_disks(world: &mut World<'_>) {
     let flush_ms = 50 + below(300);
-    stage().nodes().for_each(|node| stage().machines[node].flush_ms.store(flush_ms, Ordering::Relaxed));
-    world.pass(Duration::from_millis(100 + below(1_000)));
+    stage()
+        .nodes()
+        .for_each(|node| stage().machines[node].flush_ms.store(flush_ms, Ordering::Relaxed));
+    world.advance(Duration::from_millis(100 + below(1_000)));
     cut_all_power(world);
 }
 
-fn end(world: &mut World<'_>, node: usize, disk: Disk) {
+fn crash_with_disk(world: &mut World<'_>, node: usize, disk: Disk) {
     let machine = &stage().machines[node];
     // Swap the disk first, to discard anything that the node's tasks write while they are dropped.
     *lock(&machine.disk) = disk;
@@ -234,7 +236,7 @@ pub fn handle_exits_and_requests(world: &mut World<'_>) {
                 kill(world, node);
                 machine.moves.fetch_add(1, Ordering::Relaxed);
             }
-            MachineRequest::Wipe => end(world, node, Disk::default()),
+            MachineRequest::Wipe => crash_with_disk(world, node, Disk::default()),
         }
         if was_up {
             start(world, node);

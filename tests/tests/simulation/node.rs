@@ -26,7 +26,7 @@ pub fn host(node: usize) -> String {
 }
 
 /// Runs the node until the simulation crashes it.
-pub async fn live(node: usize) -> turmoil::Result {
+pub async fn run_node(node: usize) -> turmoil::Result {
     let machine = &stage().machines[node];
     if machine.is_daemon_down.load(Ordering::Relaxed) {
         return std::future::pending().await;
@@ -43,7 +43,7 @@ pub async fn live(node: usize) -> turmoil::Result {
 }
 
 /// Returns an error's text with all its causes.
-pub fn chain(error: impl std::error::Error) -> String {
+pub fn error_chain(error: impl std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(next) = cause {
@@ -55,8 +55,8 @@ pub fn chain(error: impl std::error::Error) -> String {
 
 async fn start(node: usize) -> Result<(), String> {
     let config = config(node);
-    remove_draft(&config.state_dir).map_err(chain)?;
-    let daemon = Daemon::start(config, Delivery::in_memory()).await.map_err(chain)?;
+    remove_draft(&config.state_dir).map_err(error_chain)?;
+    let daemon = Daemon::start(config, Delivery::in_memory()).await.map_err(error_chain)?;
     *lock(&stage().machines[node].process) = Some((Arc::clone(&daemon), Handle::current()));
     stage().note(|| "started".to_owned());
     if daemon.is_locked() {
@@ -74,7 +74,7 @@ async fn unlock(daemon: &Daemon) -> Result<(), String> {
             Err(UnlockError::WrongKey) => {}
             // The operator made the node leave in the meantime.
             Err(UnlockError::NotInACluster) => return Ok(()),
-            result => return result.map_err(chain),
+            result => return result.map_err(error_chain),
         }
     }
     Err("the node is locked with a key that the operator never saw".to_owned())

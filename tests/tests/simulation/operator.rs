@@ -126,7 +126,7 @@ impl Operator {
                 Some(_) => Box::pin(shell.set_autolock(false)),
                 None => Box::pin(shell.set_autolock(true)),
             },
-            28 => Box::pin(move_machine(stage().any())),
+            28 => Box::pin(move_machine(stage().random_node())),
             _ => return None,
         })
     }
@@ -140,7 +140,8 @@ impl Operator {
         let desired_voters: BTreeSet<u64> = remaining.filter_map(|node| node.raft_id).collect();
         let others: Vec<usize> = stage().nodes().filter(|other| *other != node).collect();
         let ledger = lock(&stage().ledger);
-        let is_steady = self.is_idle() && desired_voters.len() > 1 && ledger.sets() == [desired_voters].into();
+        let is_steady =
+            self.is_idle() && desired_voters.len() > 1 && ledger.sets() == [desired_voters].into();
         let is_spare = ledger.has_majority(&others);
         let is_calm = !stage().has_active_fault.load(Ordering::Relaxed)
             && stage().lossy_until_ms.load(Ordering::Relaxed) <= now_ms()

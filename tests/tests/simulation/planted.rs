@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use crate::seeds::{self, child};
+use crate::seeds::{self, run_in_child};
 
 /// The number of seeds to try for each bug. About one seed in four triggers the rarest bug.
 const SEEDS: u64 = 24;
@@ -62,14 +62,16 @@ fn assert_finds(bugs: &[BugCase]) {
         let start = Instant::now();
         // Count a failure only if it has one of the expected messages.
         let find_failure = |seed| {
-            let output = child(seed, Some(bug)).err()?;
-            let line = output.lines().find(|line| messages.iter().any(|message| line.contains(message)))?;
+            let output = run_in_child(seed, Some(bug)).err()?;
+            let line = output
+                .lines()
+                .find(|line| messages.iter().any(|message| line.contains(message)))?;
             Some((seed, line.to_owned()))
         };
         let failure = (*first_seed..=SEEDS).find_map(find_failure);
         let elapsed = start.elapsed();
-        let (seed, line) =
-            failure.unwrap_or_else(|| panic!("{bug}: none of {SEEDS} seeds fails with {messages:?}"));
+        let (seed, line) = failure
+            .unwrap_or_else(|| panic!("{bug}: none of {SEEDS} seeds fails with {messages:?}"));
         println!("{bug}: found by seed {seed} after {elapsed:.1?}: {line}");
         highest_seed = highest_seed.max(seed);
     }
@@ -77,7 +79,7 @@ fn assert_finds(bugs: &[BugCase]) {
     // runs it.
     if highest_seed > seeds::SEEDS {
         assert_eq!(
-            child(highest_seed, None).err(),
+            run_in_child(highest_seed, None).err(),
             None,
             "seed {highest_seed} should pass without a planted bug"
         );

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 use coffer_manager::RequestContext;
 
-use crate::node::chain;
+use crate::node::error_chain;
 use crate::run::{RECOVERED_WITHIN, World, all_applied_the_same, invariant_states_are_equal};
 use crate::stage::{below, lock, once_in, pick, shuffled, stage};
 use crate::task::call;
@@ -35,9 +35,9 @@ pub fn check(world: &mut World<'_>) {
         }
     }
     stage().nodes().for_each(|node| faults::start(world, node));
-    world.pass(Duration::from_secs(3));
+    world.advance(Duration::from_secs(3));
     write(world, &managers, "last");
-    world.must("the serving managers agree", RECOVERED_WITHIN, || {
+    world.require("the serving managers agree", RECOVERED_WITHIN, || {
         managers.iter().all(|node| stage().manager(*node).is_some()) && all_applied_the_same()
     });
     invariant_states_are_equal();
@@ -48,17 +48,17 @@ fn write(world: &mut World<'_>, managers: &[usize], name: &str) {
     let deadline = world.sim.elapsed() + RECOVERED_WITHIN;
     while world.sim.elapsed() < deadline {
         let node = pick(managers).expect("the scenario has managers");
-        let draft = clients::draft(&format!("{name}-{}", stage().moment()));
+        let draft = clients::draft(&format!("{name}-{}", stage().next_timestamp()));
         let creation = call(node, 5_000, async move |daemon| {
-            let manager = daemon.manager().map_err(chain)?;
+            let manager = daemon.manager().map_err(error_chain)?;
             let created =
                 manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]);
-            created.await.map(drop).map_err(chain)
+            created.await.map(drop).map_err(error_chain)
         });
         if world.finish(RECOVERED_WITHIN, creation) == Some(Ok(())) {
             return;
         }
-        world.pass(Duration::from_millis(100));
+        world.advance(Duration::from_millis(100));
     }
     stage().record_violation(format!("cannot write {name}"));
 }

@@ -36,7 +36,7 @@ pub struct RunResult {
     pub calls: usize,
     /// A summary of how many times each command succeeded.
     pub commands: String,
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 /// The running simulation and its operator.
@@ -58,7 +58,7 @@ impl World<'_> {
             .build();
         for node in stage().nodes() {
             stage().machines[node].flush_ms.store(faults::FLUSH_MS, Ordering::Relaxed);
-            sim.host(node::host(node), move || node::live(node));
+            sim.host(node::host(node), move || node::run_node(node));
             assert_eq!(sim.lookup(node::host(node)), stage().addr(node).ip());
         }
         Self { sim, operator: Operator::default() }
@@ -76,7 +76,7 @@ impl World<'_> {
     }
 
     /// Advances simulated time by `duration`.
-    pub fn pass(&mut self, duration: Duration) {
+    pub fn advance(&mut self, duration: Duration) {
         self.until(duration, || false);
     }
 
@@ -105,9 +105,16 @@ impl World<'_> {
 
     /// Runs until the condition holds, and records a failure on timeout. Use this only while no
     /// fault is active.
-    pub fn must(&mut self, description: &str, timeout: Duration, condition: impl FnMut() -> bool) {
+    pub fn require(
+        &mut self,
+        description: &str,
+        timeout: Duration,
+        condition: impl FnMut() -> bool,
+    ) {
         if !self.until(timeout, condition) {
-            stage().record_violation(format!("timed out after {timeout:?} waiting until {description}"));
+            stage().record_violation(format!(
+                "timed out after {timeout:?} waiting until {description}"
+            ));
         }
     }
 }
@@ -116,11 +123,13 @@ impl World<'_> {
 /// written.
 fn all_made_progress(since: u64) -> bool {
     let calls = lock(&stage().calls);
-    let is_completed = |call: &&Call| call.start > since && call.answer().is_some();
-    let has_read =
-        |node| calls.iter().rev().filter(is_completed).any(|call| !call.is_write() && call.manager == node);
-    let has_write =
-        |key| calls.iter().rev().filter(is_completed).any(|call| call.is_write() && call.key == key);
+    let is_completed = |call: &&Call| call.start > since && call.result().is_some();
+    let has_read = |node| {
+        calls.iter().rev().filter(is_completed).any(|call| !call.is_write() && call.manager == node)
+    };
+    let has_write = |key| {
+        calls.iter().rev().filter(is_completed).any(|call| call.is_write() && call.key == key)
+    };
     stage().managers().into_iter().all(has_read) && (0..KEYS).all(has_write)
 }
 
@@ -143,7 +152,9 @@ pub fn invariant_states_are_equal() {
         .map(|manager| format!("{:#?}", manager.consensus().view().state))
         .collect();
     for (node, state) in states.iter().enumerate().skip(1) {
-        let mismatch = shared(state).zip(shared(&states[0])).find(|(actual, expected)| actual != expected);
+        let mismatch = replicated_lines(state)
+            .zip(replicated_lines(&states[0]))
+            .find(|(actual, expected)| actual != expected);
         if let Some((actual, expected)) = mismatch {
             stage().record_violation(format!(
                 "manager {node} has {actual:?}, but the first manager has {expected:?}"
@@ -154,7 +165,7 @@ pub fn invariant_states_are_equal() {
 
 /// Returns the lines of a state dump, except the counters that each manager keeps for its local
 /// watchers.
-fn shared(state: &str) -> impl Iterator<Item = &str> {
+fn replicated_lines(state: &str) -> impl Iterator<Item = &str> {
     let local_prefixes = ["    workload_index: ", "    delivery_index: "];
     state.lines().filter(move |line| !local_prefixes.iter().any(|prefix| line.starts_with(prefix)))
 }
@@ -162,10 +173,13 @@ fn shared(state: &str) -> impl Iterator<Item = &str> {
 /// Checks that the client calls are linearizable, using both the version-based and the search-based
 /// checker.
 fn invariant_history_is_linearizable(calls: &[Call]) {
-    order::violations(calls).into_iter().take(10).for_each(|violation| stage().record_violation(violation));
+    order::violations(calls)
+        .into_iter()
+        .take(10)
+        .for_each(|violation| stage().record_violation(violation));
     for key in 0..KEYS {
         let key_calls: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
-        if wgl::judge(&key_calls) == Verdict::NotLinearizable {
+        if wgl::check_linearizable(&key_calls) == Verdict::NotLinearizable {
             stage().record_violation(format!("key {key} is not linearizable"));
         }
     }
@@ -184,7 +198,7 @@ fn report_panics() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default_hook(panic);
-        if let Ok(mut violations) = stage().wrong.try_lock() {
+        if let Ok(mut violations) = stage().violations.try_lock() {
             violations.push(panic.to_string());
         }
     }));
@@ -192,7 +206,7 @@ fn report_panics() {
 
 /// Runs the phases of the simulation in order, and stops at the first one that fails.
 fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
-    let ensure_sound = || lock(&stage().wrong).is_empty().then_some(());
+    let ensure_sound = || lock(&stage().violations).is_empty().then_some(());
     let formed = world.finish(FORMED_WITHIN, operator::form(managers));
     if formed != Some(Ok(())) {
         stage().record_violation(format!("cannot form a cluster: {formed:?}"));
@@ -232,14 +246,14 @@ pub fn check_recovery(world: &mut World<'_>) {
         stage()
             .record_violation("a manager reports a conflict, but no disk was restored".to_owned());
     }
-    if !lock(&stage().wrong).is_empty() {
+    if !lock(&stage().violations).is_empty() {
         return;
     }
-    let since = stage().moment();
+    let since = stage().next_timestamp();
     stage().has_clients.store(true, Ordering::Relaxed);
-    world.must("all clients make progress", RECOVERED_WITHIN, || all_made_progress(since));
+    world.require("all clients make progress", RECOVERED_WITHIN, || all_made_progress(since));
     stage().has_clients.store(false, Ordering::Relaxed);
-    world.must(
+    world.require(
         "all managers have applied the same entries",
         RECOVERED_WITHIN,
         all_applied_the_same,
@@ -255,9 +269,9 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
     };
     let Some(node) = stage().nodes().find(is_follower) else { return };
     let proposal = task::call(node, u64::from(u16::MAX), async |daemon| {
-        let manager = daemon.manager().map_err(node::chain)?;
+        let manager = daemon.manager().map_err(node::error_chain)?;
         let action = Action::Keys(KeysAction::UseEpoch(Epoch(u32::MAX).into()));
-        manager.act(action).await.map(drop).map_err(node::chain)
+        manager.act(action).await.map(drop).map_err(node::error_chain)
     });
     if world.finish(RECOVERED_WITHIN, proposal) == Some(Ok(())) {
         stage()
@@ -268,7 +282,7 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
 fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
     let Some(node) = stage().managers().pop() else { return };
     let creation = task::call(node, u64::from(u16::MAX), async |daemon| {
-        clients::create_twice(&*daemon.manager().map_err(node::chain)?).await;
+        clients::create_twice(&*daemon.manager().map_err(node::error_chain)?).await;
         Ok(())
     });
     world.finish(RECOVERED_WITHIN, creation);
@@ -294,14 +308,21 @@ pub fn run(seed: u64) -> RunResult {
     run_phases(&mut world, managers);
     let calls = lock(&stage().calls).clone();
     invariant_history_is_linearizable(&calls);
-    if !lock(&stage().wrong).is_empty() {
+    if !lock(&stage().violations).is_empty() {
         let history_path =
             coffer_tests::scratch::failures_dir().join(format!("coffer-simulated-{seed}.txt"));
         std::fs::write(&history_path, history::text(&calls)).expect("the history file is writable");
         println!("seed {seed}: the history is in {}", history_path.display());
     }
     let (digest, lines) = stage().digest();
-    let violations = lock(&stage().wrong).clone();
+    let violations = lock(&stage().violations).clone();
     let commands = format!("{:?}", lock(&stage().succeeded));
-    RunResult { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), commands, wrong: violations }
+    RunResult {
+        digest,
+        lines,
+        simulated: world.sim.elapsed(),
+        calls: calls.len(),
+        commands,
+        violations,
+    }
 }

@@ -21,12 +21,12 @@ const SPIN_TIMEOUT: Duration = Duration::from_mins(15);
 /// The other tests run this one in child processes.
 #[test]
 fn one_seed_keeps_every_invariant() {
-    let seed = number("COFFER_SIM_SEED").unwrap_or(DEFAULT_SEED);
+    let seed = env_number("COFFER_SIM_SEED").unwrap_or(DEFAULT_SEED);
     // Use a new thread, because the test's thread may already have drawn random numbers.
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(run::run(seed)).ok());
     let result = receiver.recv_timeout(SPIN_TIMEOUT).expect("the run neither panics nor spins");
-    let run::RunResult { digest, lines, simulated, calls, commands, wrong: violations } = result;
+    let run::RunResult { digest, lines, simulated, calls, commands, violations } = result;
     println!(
         "seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines, {commands}"
     );
@@ -36,15 +36,15 @@ fn one_seed_keeps_every_invariant() {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn many_seeds_keep_every_invariant() {
-    let first = number("COFFER_SIM_FIRST").unwrap_or(1);
-    let end = first + number("COFFER_SIM_SEEDS").unwrap_or(SEEDS);
+    let first = env_number("COFFER_SIM_FIRST").unwrap_or(1);
+    let end = first + env_number("COFFER_SIM_SEEDS").unwrap_or(SEEDS);
     let next = AtomicU64::new(first);
     let failed = Mutex::new(Vec::new());
     let start = Instant::now();
     let next_seed = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end);
     let work = || {
         while let Some(seed) = next_seed() {
-            if let Err(output) = child(seed, None).map(|output| println!("{output}")) {
+            if let Err(output) = run_in_child(seed, None).map(|output| println!("{output}")) {
                 println!("seed {seed} FAILED:\n{output}");
                 failed.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
             }
@@ -57,9 +57,12 @@ fn many_seeds_keep_every_invariant() {
     });
     let count = end - first;
     let elapsed = start.elapsed();
-    println!("{count} seeds in {elapsed:?}: {:.0} a minute", count as f64 / elapsed.as_secs_f64() * 60.0);
+    println!(
+        "{count} seeds in {elapsed:?}: {:.0} a minute",
+        count as f64 / elapsed.as_secs_f64() * 60.0
+    );
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let commands: Vec<String> = failed.iter().map(|seed| again(*seed)).collect();
+    let commands: Vec<String> = failed.iter().map(|seed| repro_command(*seed)).collect();
     assert!(
         failed.is_empty(),
         "{} seeds failed; reproduce with:\n{}",
@@ -72,19 +75,19 @@ fn many_seeds_keep_every_invariant() {
 #[ignore = "slow: run .ci/run"]
 fn the_same_seed_gives_the_same_run() {
     let (first, second) = thread::scope(|scope| {
-        let first = scope.spawn(|| child(REPEATED_SEED, None));
-        (first.join().expect("no panic"), child(REPEATED_SEED, None))
+        let first = scope.spawn(|| run_in_child(REPEATED_SEED, None));
+        (first.join().expect("no panic"), run_in_child(REPEATED_SEED, None))
     });
     assert_eq!(first.expect("the seed passes"), second.expect("the seed passes"));
 }
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text:?}")))
 }
 
 /// Returns the command that reproduces a seed.
-fn again(seed: u64) -> String {
+fn repro_command(seed: u64) -> String {
     format!(
         "COFFER_SIM_SEED={seed} cargo test -p coffer-tests --test simulation one_seed -- --include-ignored --nocapture"
     )
@@ -92,7 +95,7 @@ fn again(seed: u64) -> String {
 
 /// Runs a seed in its own process, optionally with a planted bug. Returns its summary line, or its
 /// full output if it failed.
-pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
+pub(crate) fn run_in_child(seed: u64, bug: Option<&str>) -> Result<String, String> {
     let exe = std::env::current_exe().expect("this program has a path");
     let output = Command::new(exe)
         .args([

@@ -36,7 +36,7 @@ pub fn check(world: &mut World<'_>) {
     }
     let start_ms = now_ms();
     loop {
-        world.pass(POLL_INTERVAL);
+        world.advance(POLL_INTERVAL);
         let mut pending = unsettled();
         pending.extend((!world.operator.is_idle()).then(|| "a command is running".to_owned()));
         if pending.is_empty() {
@@ -71,7 +71,7 @@ fn unsettled() -> Vec<String> {
         let daemon = stage().machine_of(record.id).and_then(|node| stage().daemon(node));
         if !daemon.is_some_and(|daemon| has_role(&daemon, record, &raft)) {
             pending.push(format!("{} is not a working {:?}", label(record.id), record.role));
-        } else if state.is_to_renew(record) || record.seat.is_changing_key() {
+        } else if state.should_renew(record) || record.seat.is_changing_key() {
             pending.push(format!("{} has not renewed its keys", label(record.id)));
         }
     }
@@ -83,10 +83,18 @@ fn unsettled() -> Vec<String> {
     let checks = [
         (raft.is_changing, "the voters are changing"),
         (raft.members.len() != state.managers().count(), "Raft's members differ from the managers"),
-        (state.oldest_epoch() != state.wanted_epoch(), "the data key is rotating"),
-        (state.cluster().is_none_or(|cluster| cluster.roots.change.is_some()), "the root is rotating"),
+        (state.oldest_epoch() != state.requested_epoch(), "the data key is rotating"),
+        (
+            state.cluster().is_none_or(|cluster| cluster.roots.change.is_some()),
+            "the root is rotating",
+        ),
     ];
-    pending.extend(checks.iter().filter(|(is_pending, _)| *is_pending).map(|(_, description)| (*description).to_owned()));
+    pending.extend(
+        checks
+            .iter()
+            .filter(|(is_pending, _)| *is_pending)
+            .map(|(_, description)| (*description).to_owned()),
+    );
     pending
 }
 
@@ -101,7 +109,8 @@ fn has_role(daemon: &Daemon, record: &Node, leader: &RaftStatus) -> bool {
                 && addr.as_ref() == Some(&record.addr)
         }),
         Role::Worker => {
-            member.is_none() && daemon.worker().is_some_and(|worker| worker.seen().through.is_some())
+            member.is_none()
+                && daemon.worker().is_some_and(|worker| worker.session_status().through.is_some())
         }
     };
     is_working && record.role == record.desired_role() && record.status == NodeStatus::Ready
@@ -126,7 +135,8 @@ async fn repair(is_late: bool) -> Outcome {
             return Shell::uninterrupted(leader_node).reenroll(id).await;
         }
     }
-    let live_managers = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
+    let live_managers =
+        || state.managers().filter(|record| stage().machine_of(record.id).is_some());
     if live_managers().all(|record| record.desired_role() == Role::Worker) {
         // Every remaining manager is being demoted and their replacements are gone, so cancel one
         // of the demotions.
@@ -147,7 +157,7 @@ async fn repair(is_late: bool) -> Outcome {
 fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
     let is_waiting = daemon.worker().is_some_and(|worker| {
         let was_manager = worker.claim().is_ok_and(|claim| claim.role == leaf::Role::Manager);
-        was_manager && worker.seen().through.is_none()
+        was_manager && worker.session_status().through.is_none()
     });
     is_waiting && record.trust.rejoin_deadline_secs == 0
 }
@@ -160,7 +170,7 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
     if let Some(worker) = daemon.worker() {
         // Every manager that the worker knew has moved or was replaced.
         return worker
-            .known()
+            .addresses()
             .managers
             .iter()
             .all(|peer| find_voter(&peer.node_id, &peer.addr).is_none());

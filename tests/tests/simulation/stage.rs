@@ -83,7 +83,7 @@ pub struct Stage {
     count: AtomicUsize,
     pub calls: Mutex<Vec<Call>>,
     /// The invariant violations found so far.
-    pub wrong: Mutex<Vec<String>>,
+    pub violations: Mutex<Vec<String>>,
     pub ledger: Mutex<Ledger>,
     /// Every unlock key that the operator was shown, oldest first.
     pub unlock_keys: Mutex<Vec<String>>,
@@ -165,7 +165,7 @@ impl Stage {
     }
 
     /// Returns the index of a random machine.
-    pub fn any(&self) -> usize {
+    pub fn random_node(&self) -> usize {
         usize::try_from(below(self.count() as u64)).expect("the index fits in usize")
     }
 
@@ -204,7 +204,7 @@ impl Stage {
     /// Records an invariant violation.
     pub fn record_violation(&self, message: String) {
         self.note(|| format!("WRONG: {message}"));
-        lock(&self.wrong).push(message);
+        lock(&self.violations).push(message);
     }
 
     /// Counts a connection attempt. If the node is reconnecting too often, records a violation and
@@ -224,7 +224,7 @@ impl Stage {
     }
 
     /// Advances the clients' logical clock and returns a timestamp.
-    pub fn moment(&self) -> u64 {
+    pub fn next_timestamp(&self) -> u64 {
         self.moments.fetch_add(1, Ordering::Relaxed)
     }
 

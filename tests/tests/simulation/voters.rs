@@ -18,7 +18,7 @@ pub struct Ledger {
     memberships: BTreeSet<(u64, Vec<VoterSet>)>,
     /// Maps each Raft ID to the machine that runs the member, and to the number that identifies the
     /// member's cluster directory on that machine.
-    places: BTreeMap<u64, (usize, Option<u64>)>,
+    locations: BTreeMap<u64, (usize, Option<u64>)>,
     /// The last log index of each machine when it was last running.
     last_indexes: [u64; NODES_MAX],
     changes: u64,
@@ -41,7 +41,7 @@ impl Ledger {
             self.memberships.retain(|other| other.0 > self.applied || *other == membership);
         }
         if !self.memberships.contains(&membership) {
-            stage().note(|| format!("membership {membership:?} of {:?}", self.places));
+            stage().note(|| format!("membership {membership:?} of {:?}", self.locations));
             self.memberships.insert(membership);
             self.changes += 1;
         }
@@ -65,13 +65,14 @@ impl Ledger {
 
     /// Returns a voter's machine, or `None` if the voter's files no longer exist.
     pub fn machine_of(&self, raft_id: u64) -> Option<usize> {
-        let (node, dir) = *self.places.get(&raft_id)?;
+        let (node, dir) = *self.locations.get(&raft_id)?;
         (lock(&stage().machines[node].disk).cluster() == dir).then_some(node)
     }
 
     /// Returns whether these machines hold a majority of each active voter set.
     pub fn has_majority(&self, machines: &[usize]) -> bool {
-        let is_present = |id: &&u64| self.machine_of(**id).is_some_and(|node| machines.contains(&node));
+        let is_present =
+            |id: &&u64| self.machine_of(**id).is_some_and(|node| machines.contains(&node));
         self.sets().iter().all(|set| 2 * set.iter().filter(is_present).count() > set.len())
     }
 }
@@ -82,8 +83,10 @@ fn voter_sets(raft: &RaftStatus) -> Vec<VoterSet> {
         let voters = raft.members.iter().filter(|member| member.is_voter && !is_excluded(member));
         voters.map(|member| member.raft_id).collect()
     };
-    let mut sets =
-        vec![voters_except(|member| member.is_gaining_vote), voters_except(|member| member.is_losing_vote)];
+    let mut sets = vec![
+        voters_except(|member| member.is_gaining_vote),
+        voters_except(|member| member.is_losing_vote),
+    ];
     sets.dedup();
     sets
 }
@@ -100,7 +103,7 @@ pub fn observe() {
         let Some(daemon) = stage().daemon(node) else { continue };
         if let Ok(manager) = daemon.manager() {
             *lock(&machine.id) = Some(manager.node_id());
-            ledger.places.entry(manager.membership().raft_id).or_insert((node, dir));
+            ledger.locations.entry(manager.membership().raft_id).or_insert((node, dir));
             ledger.record(node, &manager.consensus().raft_status());
         } else if let Some(worker) = daemon.worker() {
             *lock(&machine.id) = Some(worker.node_id());

@@ -39,22 +39,23 @@ const EDGES: &[&str] = &[
 const RULES: &[&str] = &["tests/tests/structure/"];
 
 /// Returns the lines outside `allowed` that match `is_match`.
-fn named_outside(allowed: &[&str], is_match: impl Fn(&File, &str) -> bool) -> Vec<String> {
+fn matches_outside(allowed: &[&str], is_match: impl Fn(&File, &str) -> bool) -> Vec<String> {
     let files = rust_files();
     let restricted = files.iter().filter(|file| !file.is_at(allowed) && !file.is_at(RULES));
-    let lines =
-        restricted.flat_map(|file| file.code_lines().map(move |(number, line)| (file, number, line)));
+    let lines = restricted
+        .flat_map(|file| file.code_lines().map(move |(number, line)| (file, number, line)));
     let matches = lines.filter(|(file, _, line)| is_match(file, line));
     matches.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
 }
 
 /// Like `named_outside`, but ignores test code.
-fn named_by_product_outside(allowed: &[&str], is_match: impl Fn(&str) -> bool) -> Vec<String> {
+fn product_matches_outside(allowed: &[&str], is_match: impl Fn(&str) -> bool) -> Vec<String> {
     let files = rust_files();
     let restricted = files.iter().filter(|file| !file.is_at(allowed) && !file.is_test());
     let lines = restricted
         .flat_map(|file| file.product_lines().map(move |(number, line)| (file, number, line)));
-    let matches = lines.filter(|(_, _, line)| !line.trim_start().starts_with("//") && is_match(line));
+    let matches =
+        lines.filter(|(_, _, line)| !line.trim_start().starts_with("//") && is_match(line));
     matches.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
 }
 
@@ -63,7 +64,7 @@ fn wire_messages_are_used_only_at_the_edges() {
     let uses_proto = |line: &str| line.contains("coffer_proto");
     assert_none(
         "only the paths in EDGES may use the proto crate",
-        named_outside(EDGES, |_, line| uses_proto(line)),
+        matches_outside(EDGES, |_, line| uses_proto(line)),
     );
 }
 
@@ -77,21 +78,21 @@ fn unsafe_code_is_confined_to_one_product_package() {
     };
     // `tests/fate` is for tests only. No product package may depend on it.
     let allowed = ["vault/memory/", "tests/fate/"];
-    assert_none("unsafe code belongs in vault/memory", named_outside(&allowed, is_unsafe));
+    assert_none("unsafe code belongs in vault/memory", matches_outside(&allowed, is_unsafe));
 }
 
 #[test]
 fn each_program_reads_the_clock_in_one_place() {
     let call = ["SystemTime", "now"].join("::");
     let allowed = ["vault/os/src/clock.rs", "ctl/src/clock.rs"];
-    assert_none("clocks", named_outside(&allowed, |_, line| line.contains(&call)));
+    assert_none("clocks", matches_outside(&allowed, |_, line| line.contains(&call)));
 }
 
 #[test]
 fn each_program_generates_randomness_in_one_place() {
     let call = ["SystemRandom", "new"].join("::");
     let allowed = ["vault/os/src/entropy.rs", "ctl/src/random.rs"];
-    let matches = named_by_product_outside(&allowed, |line| line.contains(&call));
+    let matches = product_matches_outside(&allowed, |line| line.contains(&call));
     assert_none("each program draws randomness in one file", matches);
 }
 
@@ -102,7 +103,7 @@ fn nix_is_used_only_for_calls_that_rustix_lacks() {
         "vault/agent/src/volumes/observer.rs",
         "vault/daemon/src/api/dns/datagram.rs",
     ];
-    let matches = named_by_product_outside(&allowed, |line| line.contains("nix::"));
+    let matches = product_matches_outside(&allowed, |line| line.contains("nix::"));
     let matches = matches.into_iter().filter(|line| !line.contains("unix::"));
     assert_none("nix is only for interface addresses, fanotify and IP_PKTINFO", matches.collect());
 }

@@ -12,8 +12,10 @@ fn paths(text: &str) -> BTreeSet<String> {
         let rest = line.trim_start().strip_prefix(prefix)?;
         Some(rest.split([' ', '(', ';']).next()?.to_owned())
     };
-    let package =
-        text.lines().find_map(|line| word_after(line, "package ")).expect("the file declares a package");
+    let package = text
+        .lines()
+        .find_map(|line| word_after(line, "package "))
+        .expect("the file declares a package");
     let mut service = String::new();
     let mut paths = BTreeSet::new();
     for line in text.lines() {
@@ -68,7 +70,8 @@ fn every_served_service_has_a_listed_proto_file() {
             .filter_map(|part| Some(part.split(after).next()?.replace('_', "").to_lowercase()))
             .collect()
     };
-    let socket_services = between(&read("vault/daemon/src/api/dispatch.rs"), "answer!(", "_server::");
+    let socket_services =
+        between(&read("vault/daemon/src/api/dispatch.rs"), "answer!(", "_server::");
     let port_services =
         between(&read("vault/daemon/src/api/node_port.rs"), ".add_service(service!(", "Server,");
     let served: BTreeSet<_> = socket_services.union(&port_services).cloned().collect();

@@ -14,7 +14,7 @@ use crate::manifests::{BUILT_WITH, dependencies, product};
 use crate::tree::{assert_none, read};
 
 /// Crates that would add a second TLS or crypto library.
-const UNWANTED: &[&str] = &["aws-lc-rs", "aws-lc-sys", "native-tls", "openssl", "openssl-sys"];
+const BANNED_CRATES: &[&str] = &["aws-lc-rs", "aws-lc-sys", "native-tls", "openssl", "openssl-sys"];
 
 /// Crates that are built in more than one version, with the reason. Stale entries fail the test.
 const ALLOWED_DUPLICATES: &[(&str, &str)] = &[
@@ -59,7 +59,7 @@ impl Lock {
     fn read() -> Self {
         let text = read("Cargo.lock");
         let packages = text.split("[[package]]").skip(1);
-        Self(packages.map(|package| (id_of(package), list_of(package))).collect())
+        Self(packages.map(|package| (id_of(package), dependency_entries(package))).collect())
     }
 
     /// Resolves a dependency entry, which is a name followed by a version if the name is ambiguous.
@@ -68,7 +68,11 @@ impl Lock {
         let name = words.next().unwrap();
         let version = words.next();
         let is_match = |id: &&Id| id.0 == name && version.is_none_or(|version| id.1 == version);
-        self.0.keys().find(is_match).unwrap_or_else(|| panic!("{entry} is not in Cargo.lock")).clone()
+        self.0
+            .keys()
+            .find(is_match)
+            .unwrap_or_else(|| panic!("{entry} is not in Cargo.lock"))
+            .clone()
     }
 
     /// Returns every package that the product is built from.
@@ -76,7 +80,7 @@ impl Lock {
         let mut built = BTreeSet::new();
         let mut pending: Vec<Id> = product().iter().map(|(name, _)| self.resolve(name)).collect();
         while let Some(id) = pending.pop() {
-            let entries = self.0[&id].iter().filter(|entry| is_wanted(&id.0, entry));
+            let entries = self.0[&id].iter().filter(|entry| is_built_with(&id.0, entry));
             let next: Vec<Id> = entries.map(|entry| self.resolve(entry)).collect();
             if built.insert(id) {
                 pending.extend(next);
@@ -96,7 +100,7 @@ fn id_of(package: &str) -> Id {
     (field(package, "name").to_owned(), field(package, "version").to_owned())
 }
 
-fn list_of(package: &str) -> Vec<String> {
+fn dependency_entries(package: &str) -> Vec<String> {
     let list = package.split_once("dependencies = [").and_then(|(_, rest)| rest.split_once(']'));
     let entries =
         list.map_or("", |(list, _)| list).split(',').map(|entry| entry.trim().trim_matches('"'));
@@ -105,7 +109,7 @@ fn list_of(package: &str) -> Vec<String> {
 
 /// Returns whether `entry` is a normal or build dependency of `package`. This is always true for
 /// third-party crates.
-fn is_wanted(package: &str, entry: &str) -> bool {
+fn is_built_with(package: &str, entry: &str) -> bool {
     let Some((_, dir)) = product().into_iter().find(|(name, _)| name == package) else {
         return true;
     };
@@ -119,7 +123,7 @@ fn is_wanted(package: &str, entry: &str) -> bool {
 fn no_banned_crate_is_built() {
     let built = Lock::read().built();
     assert!(built.len() > 50, "only {} packages were found", built.len());
-    let banned = built.iter().filter(|(name, _)| UNWANTED.contains(&name.as_str()));
+    let banned = built.iter().filter(|(name, _)| BANNED_CRATES.contains(&name.as_str()));
     assert_none(
         "unwanted crates",
         banned.map(|(name, version)| format!("{name} {version}")).collect(),
@@ -136,7 +140,8 @@ fn duplicate_crate_versions_have_a_reason() {
     versions.retain(|_, versions| versions.len() > 1);
     let allowed: Vec<&str> = ALLOWED_DUPLICATES.iter().map(|(name, _)| *name).collect();
     let unexplained = versions.iter().filter(|(name, _)| !allowed.contains(*name));
-    let mut findings: Vec<String> = unexplained.map(|(name, versions)| format!("{name}: {versions:?}")).collect();
+    let mut findings: Vec<String> =
+        unexplained.map(|(name, versions)| format!("{name}: {versions:?}")).collect();
     let stale = allowed.iter().filter(|name| !versions.contains_key(*name));
     findings.extend(
         stale.map(|name| format!("{name} is no longer duplicated; remove it from the list")),

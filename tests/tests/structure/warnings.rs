@@ -20,7 +20,8 @@ fn every_warning_has_a_row_with_a_test() {
     );
     let warnings: Vec<_> = source.split("push(warning(").skip(1).collect();
     assert!(warnings.len() > 15, "too few warnings were found");
-    let unlisted = warnings.iter().filter(|warning| !WARNINGS.iter().any(|row| warning.contains(row.text)));
+    let unlisted =
+        warnings.iter().filter(|warning| !WARNINGS.iter().any(|row| warning.contains(row.text)));
     assert_none(
         "warnings in health.rs without a row in tests/src/warnings.rs",
         unlisted.filter_map(|warning| Some(warning.split('"').nth(1)?.to_owned())).collect(),

@@ -16,7 +16,8 @@ use crate::hostile::kib;
 pub(crate) const IDENTITY: &str =
     "AGE-SECRET-KEY-1QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSKMP32K";
 pub(crate) const RECIPIENT: &str = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
-const OTHER: &str = "AGE-SECRET-KEY-1PYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSTFVYXW";
+const OTHER_IDENTITY: &str =
+    "AGE-SECRET-KEY-1PYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSTFVYXW";
 const REFUSED: &str = "cannot open the backup: ";
 
 fn file(node: &Node, name: &str, bytes: &[u8]) -> String {
@@ -44,12 +45,12 @@ fn refusal(node: &Node, verb: &str, key: &str, file: &str) -> String {
 }
 
 /// Returns the paths and contents of all files under a directory.
-fn everything(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+fn dir_contents(dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            entries.extend(everything(&path));
+            entries.extend(dir_contents(&path));
             entries.push((path, None));
         } else {
             let bytes = fs::read(&path).unwrap();
@@ -141,17 +142,17 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
-    let other_key = file(&new, "other.txt", OTHER.as_bytes());
+    let other_key = file(&new, "other.txt", OTHER_IDENTITY.as_bytes());
     let new_daemon = new.start();
-    let before = everything(&new.state_dir());
+    let before = dir_contents(&new.state_dir());
 
-    const PIECE: usize = (64 << 10) + 16;
-    let start = bytes.len() % PIECE;
+    const CHUNK_BYTES: usize = (64 << 10) + 16;
+    let start = bytes.len() % CHUNK_BYTES;
     let swapped = [
         &bytes[..300],
-        &bytes[300 + PIECE..300 + 2 * PIECE],
-        &bytes[300..300 + PIECE],
-        &bytes[300 + 2 * PIECE..],
+        &bytes[300 + CHUNK_BYTES..300 + 2 * CHUNK_BYTES],
+        &bytes[300..300 + CHUNK_BYTES],
+        &bytes[300 + 2 * CHUNK_BYTES..],
     ]
     .concat();
     let mut flipped = bytes.clone();
@@ -176,7 +177,7 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     }
     let output = refusal(&new, "restore", &other_key, &text(&backup));
     assert!(output.contains("wrong identity or passphrase"), "{output}");
-    assert_eq!(everything(&new.state_dir()), before, "nothing was touched");
+    assert_eq!(dir_contents(&new.state_dir()), before, "nothing was touched");
     let info = new.coffer(&["node", "ls"]);
     assert!(info.stderr.contains("not a swarm manager"), "{info:?}");
 
@@ -210,7 +211,8 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     // A follower's backup includes every write that any manager has acknowledged.
     let pass_file = file(&new, "pass.txt", b"a passphrase of some length\n");
     let path = text(&new.scratch().path("cluster.age"));
-    let output = second.coffer(&["backup", "save", "--passphrase-file", &pass_file, &path]).assert_ok();
+    let output =
+        second.coffer(&["backup", "save", "--passphrase-file", &pass_file, &path]).assert_ok();
     assert!(output.contains("1 secret,") && output.contains("2 nodes"), "{output}");
     let new_daemon = new.start();
     let wrong_file = file(&new, "wrong.txt", b"another passphrase\n");

@@ -103,7 +103,7 @@ fn unreadable_file_errors_name_the_file() {
     let create = |file: &str| node.coffer(&["secret", "create", "value", file]);
     create("no-such-file")
         .refused("error reading from no-such-file: open no-such-file: no such file or directory");
-    let dir = node.scratch().folder().display().to_string();
+    let dir = node.scratch().dir().display().to_string();
     create(&dir).refused(&format!("error reading from {dir}: read {dir}: is a directory"));
     let message = "secret file is required: pass a file name, or '-' for standard input";
     node.coffer(&["secret", "create", "value"]).refused(message);
@@ -133,7 +133,8 @@ fn not_found_errors_match_swarm() {
         let expected = Run { code: Some(1), stdout: "[]\n".to_owned(), stderr: text };
         assert_eq!(run, expected);
     }
-    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "missing", "--", "true"];
+    let create_args =
+        ["service", "create", "-d", "--name", "web", "--secret", "missing", "--", "true"];
     node.coffer(&create_args).refused("secret not found: missing");
     assert_eq!(contents(&node), before);
     // The existing secret is removed even though the other one is missing.
@@ -159,14 +160,16 @@ fn service_validation_follows_swarm_rules() {
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
     for secret in ["source=pw,target=a/../b", "source=pw,target=.."] {
-        let create_args = ["service", "create", "-d", "--name", "web", "--secret", secret, "--", "true"];
+        let create_args =
+            ["service", "create", "-d", "--name", "web", "--secret", secret, "--", "true"];
         let run = node.coffer(&create_args);
         assert!(matches!(run.code, Some(1 | 125)), "{secret}: {run:?}");
         assert!(!run.stderr.is_empty() && run.stdout.is_empty(), "{secret}: {run:?}");
     }
     let duplicate_args = ["--secret", "pw", "--secret", "source=pw,target=pw"];
     let run = node.coffer(
-        &[&["service", "create", "-d", "--name", "web"], &duplicate_args[..], &["--", "true"]].concat(),
+        &[&["service", "create", "-d", "--name", "web"], &duplicate_args[..], &["--", "true"]]
+            .concat(),
     );
     run.refused("duplicate secret target for pw not allowed");
     assert_eq!(contents(&node), before);

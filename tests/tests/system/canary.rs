@@ -100,7 +100,7 @@ fn read_in_task(node: &Node, markers: &[Marker; 2]) {
 
 /// Searches all of the node's files, including the daemon's output, and all processes.
 fn assert_no_leaks(node: &Node, markers: &[Marker], when: &str) {
-    let (files, searched) = search::files_with(markers, node.scratch().folder());
+    let (files, searched) = search::files_with(markers, node.scratch().dir());
     assert_eq!(files, Vec::<String>::new(), "{when}");
     assert!(searched > 0, "there are files to search");
     assert_eq!(search::processes_with(markers), Vec::<String>::new(), "{when}");
@@ -123,7 +123,7 @@ fn leak_search_finds_every_encoding() {
         let (matches, _) = search::files_with(&[Marker::new()], &dir);
         assert_eq!(matches.len(), 0, "a different marker should not match");
     }
-    let (matches, searched) = search::files_with(std::slice::from_ref(&marker), scratch.folder());
+    let (matches, searched) = search::files_with(std::slice::from_ref(&marker), scratch.dir());
     assert_eq!((matches.len(), searched), (marker.forms().len(), marker.forms().len()));
     processes_are_searched(&marker);
 }

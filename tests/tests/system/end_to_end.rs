@@ -90,8 +90,10 @@ fn read_secrets_in_task(node: &Node) {
     );
     // Without `--detach`, the command waits until the service is stable.
     let secret = "source=by-stdin,target=pw,mode=0404";
-    let create_args = ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
-    let output = node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    let create_args =
+        ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
+    let output =
+        node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     assert!(output.contains("overall progress: 1 out of 1 tasks"), "{output}");
     assert!(output.trim_end().ends_with("converged"), "{output}");
     let (out, err) = node.logs_with("web", "done");
@@ -118,7 +120,8 @@ fn remove_service_and_secrets(node: &Node) {
     assert_eq!(node.coffer(&["service", "rm", "web"]).word(), "web");
     node.coffer(&["service", "ps", "web"]).refused_by_daemon("service web not found");
     let name = node.scratch().name();
-    let task_pids = || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
+    let task_pids =
+        || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
     wait_until("the task is gone", || task_pids().is_empty());
     assert_eq!(
         node.coffer(&["secret", "rm", "by-file", "by-stdin"]).assert_ok(),
@@ -140,8 +143,8 @@ fn sigint_and_sigterm_both_shut_down_cleanly() {
 #[test]
 fn daemon_flags_can_be_set_in_the_environment() {
     let node = Node::for_test();
-    let mut command = coffer_tests::node::clean(&coffer_tests::binaries::cofferd());
-    let address = coffer_tests::node::own_address();
+    let mut command = coffer_tests::node::clean_command(&coffer_tests::binaries::cofferd());
+    let address = coffer_tests::node::unique_address();
     command.env("COFFERD_STATE_DIR", node.state_dir()).env("COFFERD_RUN_DIR", node.run_dir());
     command.env("COFFERD_LISTEN_ADDR", address);
     command.env("COFFERD_ADVERTISE_ADDR", "192.0.2.1:2377");
@@ -166,7 +169,7 @@ fn failure_to_lock_memory_is_logged() {
     needs::root();
     let node = Node::for_test();
     let daemon = node.cofferd();
-    let mut shell = coffer_tests::node::clean(Path::new("sh"));
+    let mut shell = coffer_tests::node::clean_command(Path::new("sh"));
     let script =
         "ulimit -l 0 && exec setpriv --bounding-set -ipc_lock --inh-caps -ipc_lock \"$0\" \"$@\"";
     shell.args(["-c", script]).arg(daemon.get_program()).args(daemon.get_args());
@@ -186,7 +189,7 @@ fn group_created_after_startup_gets_socket_access() {
     let node = Node::for_test();
     let groups = node.scratch().file("group", b"root:x:0:\n");
     let daemon = node.cofferd();
-    let mut shell = coffer_tests::node::clean(Path::new("unshare"));
+    let mut shell = coffer_tests::node::clean_command(Path::new("unshare"));
     let script = "mount --bind \"$0\" /etc/group && exec \"$@\"";
     shell.args(["--mount", "sh", "-c", script]).arg(&groups);
     shell.arg(daemon.get_program()).args(daemon.get_args());
@@ -198,7 +201,9 @@ fn group_created_after_startup_gets_socket_access() {
     };
     assert!(status_error().contains("permission denied"), "{}", status_error());
     std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{UNPRIVILEGED_UID}:\n")).unwrap();
-    wait_until("the group's members can connect", || status_error().contains("not a swarm manager"));
+    wait_until("the group's members can connect", || {
+        status_error().contains("not a swarm manager")
+    });
     daemon.stop();
 }
 

@@ -114,7 +114,9 @@ fn an_engine_renews_its_certificate() {
     let expiry = || inspect(&node, &id)["CertificateExpiry"].as_u64().unwrap_or_default();
     let first_expiry = expiry();
     faketime::step(&node, 0);
-    wait_until("the engine has a newer certificate", || expiry() > first_expiry + 70 * DAY.unsigned_abs());
+    wait_until("the engine has a newer certificate", || {
+        expiry() > first_expiry + 70 * DAY.unsigned_abs()
+    });
     cluster::wait_listed(&node, &id, "Ready");
 }
 
@@ -155,8 +157,10 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
     assert!(holders.lines().any(|line| line.starts_with('2') && line.contains("web")), "{holders}");
     // An exit status from the engine is shown like any other task's.
     let create_once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
-    node.coffer(&[&create_once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat())
-        .assert_ok();
+    node.coffer(
+        &[&create_once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat(),
+    )
+    .assert_ok();
     wait_until("the task has failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.logs_with("code", "last words");
     // The engine must never evaluate a template, whether a tenant wrote it or a tenant's template
@@ -180,7 +184,10 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
         Some(output.trim().to_owned()).filter(|id| !id.is_empty())
     });
     let details = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
-    assert!(details.contains(r#""Tty":true"#) && details.contains(r#""Type":"local""#), "{details}");
+    assert!(
+        details.contains(r#""Tty":true"#) && details.contains(r#""Type":"local""#),
+        "{details}"
+    );
     node.coffer(&["service", "rm", "tty"]).assert_ok();
     // Draining the node stops its containers.
     node.coffer(&["node", "update", "--availability", "drain", &id]).assert_ok();

@@ -24,7 +24,7 @@ use wgl::Verdict;
 /// How long faults are injected in CI with three managers. `SHORT_OF_FIVE` applies to five
 /// managers.
 const SHORT: Duration = Duration::from_secs(50);
-const SHORT_OF_FIVE: Duration = Duration::from_secs(25);
+const SHORT_WITH_FIVE: Duration = Duration::from_secs(25);
 
 // Covers cases 44, 46 in docs/attacks.md.
 #[test]
@@ -37,7 +37,7 @@ fn three_managers_stay_linearizable_under_faults() {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn five_managers_stay_linearizable_under_faults() {
-    run::<5>("five_managers_stay_linearizable_under_faults", SHORT_OF_FIVE);
+    run::<5>("five_managers_stay_linearizable_under_faults", SHORT_WITH_FIVE);
 }
 
 /// Without libfaketime, the tests above silently omit clock faults. This test makes that visible.
@@ -78,23 +78,23 @@ fn run<const COUNT: usize>(test: &str, default: Duration) {
     let inject = || injector::inject_faults(&cluster, &mut rng, length);
     let (calls, stuck) = clients::run_during(cluster.nodes, inject);
     drop(cluster);
-    judge(test, &calls, stuck, seed);
+    check_history(test, &calls, stuck, seed);
 }
 
 /// Runs both history checkers and the progress check. Saves the history if any of them fails.
-fn judge(test: &str, calls: &[Call], mut problems: Vec<String>, seed: u64) {
+fn check_history(test: &str, calls: &[Call], mut problems: Vec<String>, seed: u64) {
     problems.extend(order::violations(calls));
     let mut unknown = 0;
     for key in 0..clients::KEYS {
         let key_calls: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
-        match wgl::judge(&key_calls) {
+        match wgl::check_linearizable(&key_calls) {
             Verdict::Linearizable => {}
             Verdict::NotLinearizable => problems.push(format!("key {key} is not linearizable")),
             Verdict::Unknown => unknown += 1,
         }
     }
     let writes = calls.iter().filter(|call| call.is_write());
-    let lost = writes.clone().filter(|call| call.answer().is_none()).count();
+    let lost = writes.clone().filter(|call| call.result().is_none()).count();
     println!(
         "seed {seed}: {} calls, {} writes, {lost} with unknown outcome; the search gave up on {unknown} of {} keys",
         calls.len(),

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_manager::{Limits, Manager};
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
@@ -37,7 +37,7 @@ fn files_below(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 /// value.
 fn objects(manager: &Manager, class: Class) -> Vec<String> {
     let view = manager.consensus().view();
-    let describe = |object: &Versioned| {
+    let describe = |object: &Secret| {
         let labels: Vec<_> =
             object.labels.as_map().iter().map(|(key, value)| format!("{key}={value}")).collect();
         let versions = object.versions.iter().map(|version| {
@@ -55,7 +55,8 @@ fn objects(manager: &Manager, class: Class) -> Vec<String> {
         let limit = object.limit.versions();
         format!("{name} {} limit {limit}: {}", labels.join(","), versions.join(" "))
     };
-    let mut descriptions: Vec<_> = view.state.of_class(class).iter().map(|object| describe(object)).collect();
+    let mut descriptions: Vec<_> =
+        view.state.of_class(class).iter().map(|object| describe(object)).collect();
     descriptions.sort();
     descriptions
 }
@@ -63,10 +64,10 @@ fn objects(manager: &Manager, class: Class) -> Vec<String> {
 #[test]
 fn format_1_state_directory_is_fully_readable() {
     let state_dir = Scratch::new();
-    copy("format-1", state_dir.folder());
+    copy("format-1", state_dir.dir());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let space = Space::watch(state_dir.folder().to_owned()).unwrap();
+        let space = Space::watch(state_dir.dir().to_owned()).unwrap();
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
         let limits = Limits {
             memory_budget: u64::MAX,
@@ -77,7 +78,7 @@ fn format_1_state_directory_is_fully_readable() {
             unlock_command: None,
             audit: coffer_audit::Settings::default(),
         };
-        let manager = Manager::open(state_dir.folder(), limits).await.unwrap().unwrap();
+        let manager = Manager::open(state_dir.dir(), limits).await.unwrap().unwrap();
         manager.consensus().lead().await.unwrap();
         assert_eq!(
             objects(&manager, Class::Secret),
@@ -111,7 +112,7 @@ fn format_1_state_directory_is_fully_readable() {
 /// With `COFFER_WRITE_GOLDEN`, this writes the newest format's directory, which must not exist yet.
 #[test]
 fn the_newest_format_has_a_golden_directory() {
-    let dir = golden::folder(NEWEST);
+    let dir = golden::golden_dir(NEWEST);
     if std::env::var_os("COFFER_WRITE_GOLDEN").is_none() {
         return assert!(dir.join(LENGTHS).exists(), "{NEWEST} is missing");
     }
@@ -123,7 +124,8 @@ fn the_newest_format_has_a_golden_directory() {
 fn fill(node: &Node, dir: &Path) {
     let daemon = node.start_cluster();
     let run = |args: &[&str], input: &[u8]| node.coffer_reading(args, input).assert_ok();
-    let create_args = ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
+    let create_args =
+        ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
     run(&create_args, b"one");
     run(&["secret", "rotate", "db-password", "-"], b"two");
     run(&["secret", "rotate", "--label", "blue", "db-password", "-"], b"three");

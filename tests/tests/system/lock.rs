@@ -99,7 +99,7 @@ fn docker_update(node: &Node, query: &str) -> String {
 /// Runs a command whose standard output cannot be written. Asserts that it fails, and returns its
 /// standard error.
 #[track_caller]
-pub(crate) fn run_unread(node: &Node, args: &[&str]) -> String {
+pub(crate) fn run_with_closed_stdout(node: &Node, args: &[&str]) -> String {
     // Use a socket that is shut down for reading. A closed pipe would be unreliable, because a
     // process that another test is starting could inherit its read end.
     let (reader, writer) = UnixStream::pair().unwrap();

@@ -8,13 +8,13 @@ mod page;
 mod probes;
 mod warnings;
 
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::{Daemon, Node};
 
 /// Starts a node that serves metrics on a unique address.
 #[track_caller]
 fn start(node: &Node) -> (Daemon<'_>, String) {
-    let addr = own_address();
+    let addr = unique_address();
     (start_at(node, &addr), addr)
 }
 

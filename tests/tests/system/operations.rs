@@ -135,7 +135,7 @@ impl<'a> Cluster<'a> {
         let is_calm = self.random.below(4) == 0;
         for _ in 0..2 + self.random.below(3) {
             let is_behind = self.journal.total("fault") < self.journal.total("command");
-            let has_fault = !is_calm && (is_behind || self.random.toss());
+            let has_fault = !is_calm && (is_behind || self.random.next_bool());
             self.run_random_command(has_fault);
             if self.episode.is_leaving {
                 return;
@@ -186,7 +186,8 @@ impl<'a> Cluster<'a> {
     /// Returns whether a majority is running in every voter set that could be active.
     fn has_majority(&self) -> bool {
         let down_count = self.count(|machine| !machine.is_running() && machine.vote != Vote::No);
-        down_count == 0 || self.count(|machine| machine.is_running() && machine.vote == Vote::Yes) > down_count
+        down_count == 0
+            || self.count(|machine| machine.is_running() && machine.vote == Vote::Yes) > down_count
     }
 
     /// Returns whether every voter set that could be active lacks a running majority.
@@ -201,7 +202,8 @@ impl<'a> Cluster<'a> {
 
     /// Returns the indexes of the matching machines, in random order.
     fn shuffled(&mut self, matches: impl Fn(&Machine<'a>) -> bool) -> Vec<usize> {
-        let mut indexes: Vec<_> = (0..NODES).filter(|index| matches(&self.machines[*index])).collect();
+        let mut indexes: Vec<_> =
+            (0..NODES).filter(|index| matches(&self.machines[*index])).collect();
         for last in (1..indexes.len()).rev() {
             indexes.swap(last, self.random.below(last + 1));
         }

@@ -27,7 +27,7 @@ struct Planted {
 impl Planted {
     /// Returns how long to watch for a violation. If no bug is enabled, returns the shorter
     /// duration `baseline`, because there is nothing to find.
-    fn look_for(&self, baseline: Duration) -> Duration {
+    fn watch_duration(&self, baseline: Duration) -> Duration {
         if self.bug.is_some() { WAIT_TIMEOUT } else { baseline }
     }
 

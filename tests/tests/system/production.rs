@@ -45,7 +45,7 @@ fn mixed_workloads_survive_faults_and_a_restore() {
     let minutes = std::env::var("COFFER_PRODUCTION_MINUTES")
         .map_or(0, |text| text.parse().expect("COFFER_PRODUCTION_MINUTES is a number"));
     let hosts = Hosts::for_test(NODES);
-    let engines = Engine::together(if minutes == 0 { 1 } else { 2 });
+    let engines = Engine::start_many(if minutes == 0 { 1 } else { 2 });
     let node = |index: usize| {
         let node = engines.get(index).map_or_else(Node::for_test, node_beside);
         node.on_host(&hosts, index).with_log_segments_of(SEGMENT_BYTES)
@@ -75,7 +75,7 @@ fn mixed_workloads_survive_faults_and_a_restore() {
         clients.wake_watcher();
     });
     cluster.check_restore();
-    samples.assert_level();
+    samples.assert_no_growth();
 }
 
 /// Runs the early phase, which includes every command and fault, and then the steady phase.

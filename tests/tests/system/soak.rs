@@ -88,7 +88,8 @@ fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
             scope.spawn(move || write(node, "Configs", writer, is_over, write_count));
         }
         let is_enough = || {
-            let snapshot = status(&nodes[leader_index]).and_then(|status| status["SnapshotIndex"].as_u64());
+            let snapshot =
+                status(&nodes[leader_index]).and_then(|status| status["SnapshotIndex"].as_u64());
             write_count.load(Ordering::Relaxed) > 100 && snapshot.is_some_and(|index| index > 100)
         };
         let _stop_guard = StopOnDrop(&is_over);

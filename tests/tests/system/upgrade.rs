@@ -32,7 +32,8 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
     let old = Build::copy("old", &old_dir.unwrap_or_else(|| binaries::programs().to_owned()));
     let new = Build::copy("new", binaries::programs());
     if is_long {
-        let comparison = Command::new("cmp").arg("-s").args([old.cofferd(), new.cofferd()]).status();
+        let comparison =
+            Command::new("cmp").arg("-s").args([old.cofferd(), new.cofferd()]).status();
         assert!(!comparison.unwrap().success(), "COFFER_UPGRADE_FROM contains this build");
     }
     let nodes = nodes.map(|node| old.provision(node));
@@ -92,7 +93,12 @@ fn roll<'a>(fleet: &mut Fleet<'a>, load: &Load<'_>, builds: [&'a Build; 2]) {
 }
 
 /// Asserts that the cluster serves the load and both clients while `leader_build` runs on the leader.
-fn assert_serves(fleet: &Fleet<'_>, load: &Load<'_>, leader_build: &Build, [old, new]: [&Build; 2]) {
+fn assert_serves(
+    fleet: &Fleet<'_>,
+    load: &Load<'_>,
+    leader_build: &Build,
+    [old, new]: [&Build; 2],
+) {
     // A busy machine can cause an election, and then the round says nothing about this leader.
     let leader = wait_for("one leader serves a whole round", || {
         let leader = fleet.elect(leader_build);

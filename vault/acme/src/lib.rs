@@ -78,7 +78,8 @@ async fn route(
             let jws = read_jws(request).await?;
             let reply = client.submit(v1::AcmeRequest { url, jws }).await?.into_inner();
             let status = if reply.is_created { StatusCode::CREATED } else { StatusCode::OK };
-            let body = reply.resource.map(|resource| resource::render(base, resource)).unwrap_or_default();
+            let body =
+                reply.resource.map(|resource| resource::render(base, resource)).unwrap_or_default();
             Ok((status, [(REPLAY_NONCE, reply.nonce)], body).into_response())
         }
         _ => {

@@ -6,7 +6,7 @@ use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
-use coffer_core::service::assignment::{Assignment, Facts, ValueKey};
+use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::TaskReport;
@@ -93,9 +93,16 @@ fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
     let annotations = task.service_annotations.clone().unwrap_or_default();
     let service_name = annotations.name;
     let slot = task.slot;
-    let identity = ServiceId::parse(&task.service_id).ok().zip(Labels::parse(annotations.labels).ok());
+    let identity =
+        ServiceId::parse(&task.service_id).ok().zip(Labels::parse(annotations.labels).ok());
     let team = task.coffer_team.clone();
-    let facts = identity.map(|(service, labels)| Facts { service, service_name, labels, slot, team });
+    let facts = identity.map(|(service, labels)| TaskMetadata {
+        service,
+        service_name,
+        labels,
+        slot,
+        team,
+    });
     let versions = task.coffer_versions.iter().map(|number| Some(*number).filter(|n| *n > 0));
     Ok(Assignment {
         spec,
@@ -115,7 +122,8 @@ fn value_from(
 ) -> Result<(ValueKey, Option<Value>), Status> {
     let (object, version) = value.id.split_once(".v").ok_or_else(parse_error)?;
     let object = ObjectId::parse(object).map_err(|_| parse_error())?;
-    let (version, field) = version.split_once(".f").map_or((version, None), |(version, field)| (version, Some(field)));
+    let (version, field) =
+        version.split_once(".f").map_or((version, None), |(version, field)| (version, Some(field)));
     let field = field.map(str::parse).transpose().map_err(|_| parse_error())?.map(FieldDigest);
     let version = version.parse().map_err(|_| parse_error())?;
     let key = ValueKey { class, object, version, field };

@@ -149,7 +149,8 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         let mut used = self.budget.used.lock();
-        let remaining = used.remove(&self.prefix).unwrap_or(0).saturating_sub(*self.bytes.get_mut());
+        let remaining =
+            used.remove(&self.prefix).unwrap_or(0).saturating_sub(*self.bytes.get_mut());
         if remaining > 0 {
             used.insert(self.prefix.clone(), remaining);
         }

@@ -53,7 +53,7 @@ pub(crate) struct CertificateSet {
 pub(crate) struct HeldCertificate {
     pub current: Arc<CertificateSet>,
     /// The previous set, which a process or a starting systemd unit may still be reading.
-    pub former: Option<Arc<CertificateSet>>,
+    pub previous: Option<Arc<CertificateSet>>,
     /// The log index at which the managers confirmed the current set.
     pub revision: u64,
     /// The last revision at which `is_loaded` was true.
@@ -129,12 +129,12 @@ impl CertificateSet {
 impl HeldCertificate {
     fn first(Fetched { set, revision, .. }: Fetched, is_loaded: bool) -> Self {
         let loaded_revision = if is_loaded { revision } else { 0 };
-        Self { current: set, former: None, revision, loaded_revision, is_loaded }
+        Self { current: set, previous: None, revision, loaded_revision, is_loaded }
     }
 
     /// Returns the previous set, or the current one if it never changed.
     pub(crate) fn previous(&self) -> &CertificateSet {
-        self.former.as_ref().unwrap_or(&self.current)
+        self.previous.as_ref().unwrap_or(&self.current)
     }
 
     /// Applies a response from the managers. Returns whether the files change.
@@ -145,7 +145,7 @@ impl HeldCertificate {
             self.revision = fetched.revision;
         }
         if is_new {
-            self.former = Some(std::mem::replace(&mut self.current, Arc::clone(&fetched.set)));
+            self.previous = Some(std::mem::replace(&mut self.current, Arc::clone(&fetched.set)));
             self.is_loaded = false;
         } else if self.is_loaded {
             self.mark_loaded();

@@ -10,7 +10,7 @@ use super::task_start::RunError;
 use super::templates::Renderer;
 
 /// Renders the templates in mount paths and volume names for a task, as Docker does.
-pub(super) fn filled(
+pub(super) fn render_options(
     renderer: &Renderer<'_>,
     options: &ContainerOptions,
 ) -> Result<ContainerOptions, RunError> {
@@ -88,11 +88,13 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
     }
     host_config.extend(init.map(|init| ("Init".to_owned(), init.into())));
     if *log != LogDriver::default() {
-        host_config.insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
+        host_config
+            .insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
     }
     let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();
     let mut settings = json!({"HostConfig": host_config, "ExposedPorts": exposed});
-    for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|flag| *flag.1) {
+    for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|flag| *flag.1)
+    {
         settings[name] = true.into();
     }
     settings
@@ -159,7 +161,11 @@ mod tests {
             source,
         };
         let options = ContainerOptions {
-            mounts: vec![mount("/a", bind), mount("/b", Source::Volume(volume)), mount("/c", tmpfs)],
+            mounts: vec![
+                mount("/a", bind),
+                mount("/b", Source::Volume(volume)),
+                mount("/c", tmpfs),
+            ],
             ports: vec![port(0), port(5353)],
             limits: Limits { nano_cpus: 5, memory_bytes: 6, pids: 7 },
             privileges: Privileges { dropped: vec!["ALL".into()], ..Privileges::default() },

@@ -39,7 +39,7 @@ pub(super) struct Containers {
 /// A guard that keeps a task's container from being removed as an orphan, until the guard is
 /// dropped.
 pub(super) struct ContainerClaim {
-    all: Arc<Containers>,
+    containers: Arc<Containers>,
     task: TaskId,
 }
 
@@ -61,8 +61,10 @@ impl Containers {
 
     /// Registers a task, so that its container and networks are not removed as orphans.
     pub(super) fn claim(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> ContainerClaim {
-        self.claimed.lock().insert(task, networks.iter().map(|attachment| attachment.network.clone()).collect());
-        ContainerClaim { all: Arc::clone(self), task }
+        self.claimed
+            .lock()
+            .insert(task, networks.iter().map(|attachment| attachment.network.clone()).collect());
+        ContainerClaim { containers: Arc::clone(self), task }
     }
 
     /// Creates any missing bridge networks for a task that was registered with `claim`.
@@ -79,7 +81,8 @@ impl Containers {
             TaskId::parse(task).is_ok_and(|task| self.claimed.lock().contains_key(&task))
         };
         self.engine.sweep(&self.node_id, is_claimed).await?;
-        let is_in_use = |name: &str| self.claimed.lock().values().flatten().any(|network| network == name);
+        let is_in_use =
+            |name: &str| self.claimed.lock().values().flatten().any(|network| network == name);
         let _guard = self.bridges.lock().await;
         self.engine.sweep_bridges(&self.node_id, is_in_use).await
     }
@@ -93,8 +96,8 @@ impl Drop for Containers {
 
 impl Drop for ContainerClaim {
     fn drop(&mut self) {
-        self.all.claimed.lock().remove(&self.task);
-        self.all.ended.notify_one();
+        self.containers.claimed.lock().remove(&self.task);
+        self.containers.ended.notify_one();
     }
 }
 

@@ -57,7 +57,7 @@ pub struct DeliveryContext {
     pub opens: OpenLog,
     pub supervisor: SupervisorClient,
     /// The number of dedicated file systems.
-    alone: Arc<AtomicUsize>,
+    dedicated_count: Arc<AtomicUsize>,
 }
 
 /// A guard that counts one dedicated file system until it is dropped.
@@ -78,7 +78,7 @@ impl Drop for CountGuard {
 
 impl DeliveryContext {
     pub fn new(opens: OpenLog, supervisor: SupervisorClient) -> Self {
-        Self { opens, supervisor, alone: Arc::default() }
+        Self { opens, supervisor, dedicated_count: Arc::default() }
     }
 }
 
@@ -119,7 +119,7 @@ pub(super) enum FileBackend {
 pub(super) struct DedicatedFileSystem {
     /// The file system. This is `None` only while the value is being dropped.
     system: Option<FileSystem>,
-    pub alone: ExclusiveOwner,
+    pub owner: ExclusiveOwner,
     pub key: [u8; 16],
     _counted: CountGuard,
 }
@@ -218,8 +218,8 @@ impl Delivery {
         if !self.has_fuse {
             return Err(DeliveryError::NoFuse);
         }
-        let guard = CountGuard::increment(&self.context.alone);
-        if self.context.alone.load(Ordering::Relaxed) > DEDICATED_MAX {
+        let guard = CountGuard::increment(&self.context.dedicated_count);
+        if self.context.dedicated_count.load(Ordering::Relaxed) > DEDICATED_MAX {
             return Err(DeliveryError::TooMany);
         }
         let key = entropy::random();
@@ -227,7 +227,7 @@ impl Delivery {
         let owner = ExclusiveOwner { id, uid, gid };
         let system = FileSystem::start(options(key, Some(owner), &self.context))?;
         system.publish(id, files)?;
-        Ok(DedicatedFileSystem { system: Some(system), alone: owner, key, _counted: guard })
+        Ok(DedicatedFileSystem { system: Some(system), owner, key, _counted: guard })
     }
 }
 
@@ -250,9 +250,11 @@ pub(super) fn options(
     let save_waiters = move |waiters: &[u64]| {
         let payload: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
         let result = supervisor.keep(&name, &payload, &[]);
-        result.inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding")).is_ok()
+        result
+            .inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding"))
+            .is_ok()
     };
-    Options { key, threads, opens: context.opens.hook(Box::new(save_waiters)), alone: owner }
+    Options { key, threads, observer: context.opens.hook(Box::new(save_waiters)), owner }
 }
 
 /// Saves the file system's descriptors with the supervisor. The abort handle must come last,
@@ -262,7 +264,7 @@ fn save_to_supervisor(
     system: &FileSystem,
     key: &[u8; 16],
 ) -> io::Result<()> {
-    let payload = [&key[..], &system.offered().to_le_bytes()].concat();
+    let payload = [&key[..], &system.capabilities().to_le_bytes()].concat();
     let fds =
         [Some(system.device()), Some(system.root()), system.namespace(), system.abort_handle()];
     let fds: Vec<_> = fds.into_iter().flatten().collect();
@@ -276,7 +278,12 @@ impl DedicatedFileSystem {
         key: [u8; 16],
         context: &DeliveryContext,
     ) -> Self {
-        Self { system: Some(system), alone: owner, key, _counted: CountGuard::increment(&context.alone) }
+        Self {
+            system: Some(system),
+            owner,
+            key,
+            _counted: CountGuard::increment(&context.dedicated_count),
+        }
     }
 
     pub(super) fn system(&self) -> &FileSystem {
@@ -315,7 +322,7 @@ impl DeliveredDirectory {
     fn system(&self) -> Option<(&FileSystem, SubtreeId)> {
         match &self.backend {
             FileBackend::Shared(system, id) => Some((system.as_ref(), *id)),
-            FileBackend::Dedicated(dedicated) => Some((dedicated.system(), dedicated.alone.id)),
+            FileBackend::Dedicated(dedicated) => Some((dedicated.system(), dedicated.owner.id)),
             FileBackend::Memory(_) => None,
         }
     }
@@ -352,7 +359,7 @@ impl DeliveredDirectory {
         match &self.backend {
             FileBackend::Memory(files) => files.old_bytes(),
             FileBackend::Shared(system, id) => system.old_bytes(*id),
-            FileBackend::Dedicated(dedicated) => dedicated.system().old_bytes(dedicated.alone.id),
+            FileBackend::Dedicated(dedicated) => dedicated.system().old_bytes(dedicated.owner.id),
         }
     }
 
@@ -361,7 +368,7 @@ impl DeliveredDirectory {
         match &self.backend {
             FileBackend::Memory(files) => files.empty(),
             FileBackend::Shared(system, id) => system.withdraw(*id),
-            FileBackend::Dedicated(dedicated) => dedicated.system().withdraw(dedicated.alone.id),
+            FileBackend::Dedicated(dedicated) => dedicated.system().withdraw(dedicated.owner.id),
         }
     }
 
@@ -371,7 +378,7 @@ impl DeliveredDirectory {
             FileBackend::Memory(ram_files) => Ok(ram_files.replace(&files)?),
             FileBackend::Shared(system, id) => Ok(system.replace(*id, files)?),
             FileBackend::Dedicated(dedicated) => {
-                Ok(dedicated.system().replace(dedicated.alone.id, files)?)
+                Ok(dedicated.system().replace(dedicated.owner.id, files)?)
             }
         }
     }
@@ -390,8 +397,8 @@ impl Drop for DeliveredDirectory {
                 self.context.opens.forget(*id);
             }
             FileBackend::Dedicated(dedicated) => {
-                self.context.opens.forget(dedicated.alone.id);
-                self.context.supervisor.forget(&waiters(Some(dedicated.alone)));
+                self.context.opens.forget(dedicated.owner.id);
+                self.context.supervisor.forget(&waiters(Some(dedicated.owner)));
                 if let Some(Err(error)) = dedicated.system.take().map(FileSystem::stop) {
                     tracing::warn!(%error, "a task's dedicated file system did not stop cleanly");
                 }

@@ -11,7 +11,7 @@ use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
-use coffer_core::service::assignment::{Facts, ValueKey};
+use coffer_core::service::assignment::{TaskMetadata, ValueKey};
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::template::WorkBudget;
 use coffer_core::time::Timestamp;
@@ -40,8 +40,8 @@ const TASK_FD_COUNT: usize = 5;
 /// The saved description of a task.
 pub(super) struct SavedTaskRecord {
     pub spec: Arc<TaskSpec>,
-    pub facts: Option<Arc<Facts>>,
-    pub here: TemplateNode,
+    pub facts: Option<Arc<TaskMetadata>>,
+    pub node: TemplateNode,
     pub init_pid: u32,
     /// The task's dynamic user ID, which is also its group ID.
     pub uid: u32,
@@ -62,9 +62,11 @@ impl SavedBackend {
     pub(super) fn of(directory: &DeliveredDirectory) -> Self {
         match &directory.backend {
             FileBackend::Shared(_, id) => Self::Shared(*id),
-            FileBackend::Dedicated(dedicated) => {
-                Self::Dedicated { alone: dedicated.alone, key: dedicated.key, offered: dedicated.system().offered() }
-            }
+            FileBackend::Dedicated(dedicated) => Self::Dedicated {
+                alone: dedicated.owner,
+                key: dedicated.key,
+                offered: dedicated.system().capabilities(),
+            },
             FileBackend::Memory(_) => Self::Memory,
         }
     }
@@ -98,13 +100,17 @@ impl SavedBackend {
         wire::TaskFiles { kind: Some(kind) }
     }
 
-    fn of_message(message: wire::TaskFiles) -> Result<Self, DecodeError> {
+    fn from_message(message: wire::TaskFiles) -> Result<Self, DecodeError> {
         let to_subtree = |number: u64| SubtreeId::from_random(number.to_le_bytes());
         Ok(match message.kind.ok_or(DecodeError)? {
             FilesKind::Shared(id) => Self::Shared(to_subtree(id)),
             FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
                 let key = key.try_into().map_err(|_| DecodeError)?;
-                Self::Dedicated { alone: ExclusiveOwner { id: to_subtree(id), uid, gid }, key, offered }
+                Self::Dedicated {
+                    alone: ExclusiveOwner { id: to_subtree(id), uid, gid },
+                    key,
+                    offered,
+                }
             }
             FilesKind::Memory(_) => Self::Memory,
         })
@@ -121,9 +127,9 @@ pub struct HandedOverTask {
 
 /// The files that a task can see.
 pub(super) struct VisibleFiles {
-    pub now: Files,
+    pub current: Files,
     /// The previous revision, for processes that still have it open.
-    pub former: Option<Files>,
+    pub previous: Option<Files>,
     /// The PID namespace whose processes may open the files.
     pub namespace: PidNamespace,
 }
@@ -160,20 +166,21 @@ impl SavedTaskRecord {
             is_healthy: *is_healthy,
             unhealthy: unhealthy.clone(),
             facts: self.facts.as_deref().map(facts_to),
-            node_id: self.here.node_id.clone(),
-            hostname: self.here.hostname.clone(),
+            node_id: self.node.node_id.clone(),
+            hostname: self.node.hostname.clone(),
             secrets: Some(self.secrets.to_message()),
             configs: self.configs.map(SavedBackend::to_message),
-            wanted: files.iter().map(|file| file.shown.unwrap_or(0)).collect(),
+            desired: files.iter().map(|file| file.current.unwrap_or(0)).collect(),
             // Either every file has a previous version or none does.
-            former: files.iter().map_while(|file| file.former).collect(),
+            previous: files.iter().map_while(|file| file.previous).collect(),
             values: values.iter().map(encode_value).collect(),
             certificates: certificates.iter().map(certificate_to).collect(),
         });
         let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
         let values = values.values().map(|value| value.content.expose());
-        let sets =
-            certificates.iter().flat_map(|certificate| [&certificate.current].into_iter().chain(&certificate.former));
+        let sets = certificates.iter().flat_map(|certificate| {
+            [&certificate.current].into_iter().chain(&certificate.previous)
+        });
         let keys = sets.map(|set| set.key.expose());
         [&length[..], &message].into_iter().chain(values).chain(keys).collect::<Vec<_>>().concat()
     }
@@ -192,14 +199,18 @@ impl SavedTaskRecord {
             rest = tail;
         }
         let spec = task_from(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
-        let version_at = |numbers: &[u32], index: usize| numbers.get(index).copied().filter(|number| *number > 0);
-        let file_versions = |(index, grant): (usize, &Grant)| {
-            let current = version_at(&message.wanted, index);
-            let previous = version_at(&message.former, index);
-            FileVersions { grant: grant.clone(), wanted: current, shown: current, former: previous }
+        let version_at = |numbers: &[u32], index: usize| {
+            numbers.get(index).copied().filter(|number| *number > 0)
         };
-        let certificates =
-            message.certificates.into_iter().map(|certificate| certificate_from(certificate, &mut rest));
+        let file_versions = |(index, grant): (usize, &Grant)| {
+            let current = version_at(&message.desired, index);
+            let previous = version_at(&message.previous, index);
+            FileVersions { grant: grant.clone(), desired: current, current, previous }
+        };
+        let certificates = message
+            .certificates
+            .into_iter()
+            .map(|certificate| certificate_from(certificate, &mut rest));
         let versions = TaskVersions {
             seen: message.seen,
             certificates: certificates.collect::<io::Result<_>>()?,
@@ -211,12 +222,12 @@ impl SavedTaskRecord {
         Ok(Self {
             spec: Arc::new(spec),
             facts: message.facts.map(facts_from).transpose()?.map(Arc::new),
-            here: TemplateNode { node_id: message.node_id, hostname: message.hostname },
+            node: TemplateNode { node_id: message.node_id, hostname: message.hostname },
             init_pid: message.init_pid,
             uid: message.uid,
             versions,
-            secrets: SavedBackend::of_message(message.secrets.ok_or(DecodeError)?)?,
-            configs: message.configs.map(SavedBackend::of_message).transpose()?,
+            secrets: SavedBackend::from_message(message.secrets.ok_or(DecodeError)?)?,
+            configs: message.configs.map(SavedBackend::from_message).transpose()?,
         })
     }
 
@@ -229,7 +240,7 @@ impl SavedTaskRecord {
         files: &DeliveredFiles,
     ) -> io::Result<()> {
         let bytes = self.encode();
-        let record = match memfd_secret::make(&bytes) {
+        let record = match memfd_secret::create(&bytes) {
             // `memfd_secret` is off by default before Linux 6.5. On those kernels, tasks' secrets
             // are ordinary in-memory files anyway.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
@@ -254,7 +265,7 @@ fn certificate_to(certificate: &HeldCertificate) -> wire::HeldCertificate {
     };
     wire::HeldCertificate {
         current: Some(set(&certificate.current)),
-        former: certificate.former.as_deref().map(set),
+        previous: certificate.previous.as_deref().map(set),
         revision: certificate.revision,
         loaded_revision: certificate.loaded_revision,
         is_loaded: certificate.is_loaded,
@@ -262,7 +273,10 @@ fn certificate_to(certificate: &HeldCertificate) -> wire::HeldCertificate {
 }
 
 /// Decodes a certificate, taking its keys from the front of `keys`.
-fn certificate_from(certificate: wire::HeldCertificate, keys: &mut &[u8]) -> io::Result<HeldCertificate> {
+fn certificate_from(
+    certificate: wire::HeldCertificate,
+    keys: &mut &[u8],
+) -> io::Result<HeldCertificate> {
     let mut set = |set: wire::CertificateSet| {
         let length = usize::try_from(set.key_bytes).map_err(|_| DecodeError)?;
         let key = keys.split_off(..length).ok_or(DecodeError)?;
@@ -272,15 +286,15 @@ fn certificate_from(certificate: wire::HeldCertificate, keys: &mut &[u8]) -> io:
     };
     Ok(HeldCertificate {
         current: set(certificate.current.ok_or(DecodeError)?)?,
-        former: certificate.former.map(set).transpose()?,
+        previous: certificate.previous.map(set).transpose()?,
         revision: certificate.revision,
         loaded_revision: certificate.loaded_revision,
         is_loaded: certificate.is_loaded,
     })
 }
 
-fn facts_to(facts: &Facts) -> wire::TaskFacts {
-    let Facts { service, service_name, labels, slot, team } = facts;
+fn facts_to(facts: &TaskMetadata) -> wire::TaskFacts {
+    let TaskMetadata { service, service_name, labels, slot, team } = facts;
     wire::TaskFacts {
         team: team.clone(),
         service: service.to_string(),
@@ -290,11 +304,11 @@ fn facts_to(facts: &Facts) -> wire::TaskFacts {
     }
 }
 
-fn facts_from(facts: wire::TaskFacts) -> io::Result<Facts> {
+fn facts_from(facts: wire::TaskFacts) -> io::Result<TaskMetadata> {
     let wire::TaskFacts { service, service_name, labels, slot, team } = facts;
     let service = ServiceId::parse(&service).map_err(io::Error::other)?;
     let labels = Labels::parse(labels).map_err(io::Error::other)?;
-    Ok(Facts { service, service_name, labels, slot, team })
+    Ok(TaskMetadata { service, service_name, labels, slot, team })
 }
 
 fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
@@ -345,14 +359,14 @@ impl SavedTask {
 
     /// Rebuilds the task's files, and identifies the namespace that may open them.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
-        let SavedTaskRecord { spec, uid, versions, facts, here: node, .. } = &self.record;
+        let SavedTaskRecord { spec, uid, versions, facts, node, .. } = &self.record;
         let facts = facts.clone();
         let node = node.clone();
         let recipient =
-            Recipient { task: self.id, spec: Arc::clone(spec), facts, here: node, platform: None };
+            Recipient { task: self.id, spec: Arc::clone(spec), facts, node, platform: None };
         let files = |select_version: fn(&FileVersions) -> Option<u32>,
                      select_set: fn(&HeldCertificate) -> &CertificateSet| {
-            let renderer = recipient.filler(WorkBudget::default());
+            let renderer = recipient.renderer(WorkBudget::default());
             let owner = task_files::owner(spec, *uid);
             let facts = recipient.facts.as_deref();
             let mut files = task_files::files(&renderer, owner, versions, select_version)?;
@@ -360,17 +374,17 @@ impl SavedTask {
             files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);
             Ok::<_, RunError>(files)
         };
-        let current = files(|file| file.shown, |certificate| &certificate.current)
+        let current = files(|file| file.current, |certificate| &certificate.current)
             .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
         // The previous revision is optional. The current files work without it, and most tasks
         // never had one.
-        let has_changed = versions.files.iter().any(|file| file.former != file.shown)
-            || versions.certificates.iter().any(|certificate| certificate.former.is_some());
+        let has_changed = versions.files.iter().any(|file| file.previous != file.current)
+            || versions.certificates.iter().any(|certificate| certificate.previous.is_some());
         let previous = has_changed
-            .then(|| files(|file| file.former, HeldCertificate::previous))
+            .then(|| files(|file| file.previous, HeldCertificate::previous))
             .and_then(Result::ok);
         let namespace = File::from(self.task_fds.namespace.try_clone()?);
-        Ok(VisibleFiles { now: current, former: previous, namespace: PidNamespace::of_file(namespace)? })
+        Ok(VisibleFiles { current, previous, namespace: PidNamespace::from_file(namespace)? })
     }
 }
 
@@ -390,14 +404,15 @@ mod tests {
     // Covers case 31 in docs/attacks.md.
     #[test]
     fn record_round_trips_and_truncation_is_rejected() {
-        let content = Arc::new(Guarded::filled(3, |buffer| buffer.copy_from_slice(b"abc")).unwrap());
+        let content =
+            Arc::new(Guarded::filled(3, |buffer| buffer.copy_from_slice(b"abc")).unwrap());
         let object = ObjectId::from_entropy([1; 17]);
         let key =
             ValueKey { class: Class::Config, object, version: 2, field: Some(FieldDigest(7)) };
         let value = Value { created_at: Timestamp::from_nanos(5), is_template: true, content };
         let grant = Grant::for_registry(object.as_str(), "a").unwrap();
-        let file = FileVersions { grant, wanted: Some(2), shown: Some(2), former: Some(1) };
-        let absent = FileVersions { wanted: None, shown: None, former: None, ..file.clone() };
+        let file = FileVersions { grant, desired: Some(2), current: Some(2), previous: Some(1) };
+        let absent = FileVersions { desired: None, current: None, previous: None, ..file.clone() };
         let grants = vec![file.grant.clone(), absent.grant.clone()];
         let spec = TaskSpec { command: vec!["true".to_owned()], grants, ..TaskSpec::default() };
         let versions = TaskVersions {
@@ -410,8 +425,13 @@ mod tests {
         };
         let labels = Labels::parse(BTreeMap::from([("a".to_owned(), "b".to_owned())])).unwrap();
         let service = ServiceId::from_entropy([4; 17]);
-        let facts =
-            Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
+        let facts = TaskMetadata {
+            service,
+            service_name: "web".to_owned(),
+            labels,
+            slot: 2,
+            team: String::new(),
+        };
         let id = SubtreeId::from_random([1; 8]);
         let record = SavedTaskRecord {
             spec: Arc::new(spec),
@@ -419,7 +439,7 @@ mod tests {
             uid: 8,
             versions,
             facts: Some(Arc::new(facts)),
-            here: TemplateNode { node_id: "n".to_owned(), hostname: "h".to_owned() },
+            node: TemplateNode { node_id: "n".to_owned(), hostname: "h".to_owned() },
             secrets: SavedBackend::Dedicated {
                 alone: ExclusiveOwner { id, uid: 5, gid: 6 },
                 key: [3; 16],
@@ -432,9 +452,9 @@ mod tests {
         assert_eq!(decoded.encode(), bytes);
         assert_eq!((&decoded.facts, decoded.secrets), (&record.facts, record.secrets));
         let TaskVersions { files, values, .. } = &decoded.versions;
-        let versions = files.iter().map(|file| (file.shown, file.former)).collect::<Vec<_>>();
+        let versions = files.iter().map(|file| (file.current, file.previous)).collect::<Vec<_>>();
         assert_eq!((versions, decoded.init_pid), (vec![(Some(2), Some(1)), (None, None)], 7));
-        assert_eq!((values[&key].content.expose(), &decoded.here), (&b"abc"[..], &record.here));
+        assert_eq!((values[&key].content.expose(), &decoded.node), (&b"abc"[..], &record.node));
         for length in 0..bytes.len() {
             assert!(SavedTaskRecord::decode(&bytes[..length]).is_err(), "{length}");
         }

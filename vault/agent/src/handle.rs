@@ -31,7 +31,8 @@ impl AgentHandle {
         let (role, roles) = watch::channel(Some(role));
         let (stop, stopped) = watch::channel(false);
         let certificates = Arc::new(CertificateClient::new(roles.clone()));
-        let agent = super::serve(node_id, roles, Arc::clone(&certificates), setup, inherited, stopped);
+        let agent =
+            super::serve(node_id, roles, Arc::clone(&certificates), setup, inherited, stopped);
         Self { role, stop, task: runtime.spawn(agent), certificates }
     }
 

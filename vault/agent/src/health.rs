@@ -20,9 +20,9 @@ pub(super) enum HealthState {
 }
 
 /// Parses an image's health check as reported by the engine. Unset fields get Docker's defaults.
-pub(super) fn of_image(check: &Value) -> Option<Health> {
-    let test = Some(coffer_runner::test_of(check)).filter(|test| !test.is_empty())?;
-    let defaults = Health::of(test);
+pub(super) fn parse_image_check(check: &Value) -> Option<Health> {
+    let test = Some(coffer_runner::health_check_command(check)).filter(|test| !test.is_empty())?;
+    let defaults = Health::new(test);
     let duration_ns = |name: &str, default: u64| {
         let value = check[name].as_u64().filter(|value| *value > 0);
         value.map_or(default, |value| value.max(HEALTH_TIME_NS_MIN))
@@ -81,7 +81,7 @@ async fn run_checks(
             // The engine is unreachable, so the failure says nothing about the container.
             continue;
         }
-        match checks.take(&health, outcome == ProbeOutcome::Exited(0), elapsed_ns()) {
+        match checks.record(&health, outcome == ProbeOutcome::Exited(0), elapsed_ns()) {
             Verdict::Unsure => {}
             Verdict::Healthy => {
                 sender.send_if_modified(|state| {
@@ -91,7 +91,11 @@ async fn run_checks(
                 });
             }
             Verdict::Unhealthy => {
-                let reason = format!("task: unhealthy: {} {}", failures(health.retries), last(outcome));
+                let reason = format!(
+                    "task: unhealthy: {} {}",
+                    failures(health.retries),
+                    describe_outcome(outcome)
+                );
                 sender.send_replace(HealthState::Unhealthy(reason));
                 return;
             }
@@ -108,7 +112,7 @@ fn failures(retries: u32) -> String {
 }
 
 /// Describes how a command ended.
-pub(super) fn last(outcome: ProbeOutcome) -> String {
+pub(super) fn describe_outcome(outcome: ProbeOutcome) -> String {
     match outcome {
         ProbeOutcome::Exited(code) => format!("exited with code {code}"),
         ProbeOutcome::Signalled(signal) => format!("was killed by signal {signal}"),

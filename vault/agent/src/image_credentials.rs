@@ -22,7 +22,7 @@ pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> 
     let text = std::str::from_utf8(secret).map_err(|_| NoCredentials)?.trim();
     let credentials = match serde_json::from_str::<Value>(text) {
         Ok(Value::Object(mut fields)) => match fields.remove("auths") {
-            Some(auths) => of_login(image, &auths)?,
+            Some(auths) => from_login_file(image, &auths)?,
             None if is_for(image, fields.get("serveraddress")) => Value::Object(fields),
             None => return Ok(String::new()),
         },
@@ -55,7 +55,7 @@ fn pair(text: &str) -> Result<Value, NoCredentials> {
     Ok(json!({"username": user, "password": password}))
 }
 
-fn of_login(image: &ImageRef, auths: &Value) -> Result<Value, NoCredentials> {
+fn from_login_file(image: &ImageRef, auths: &Value) -> Result<Value, NoCredentials> {
     let login = names(image).into_iter().find_map(|name| auths.get(name)).ok_or(NoCredentials)?;
     let encoded = login["auth"].as_str().ok_or(NoCredentials)?;
     let decoded = STANDARD.decode(encoded).map_err(|_| NoCredentials)?;
@@ -92,7 +92,8 @@ mod tests {
         ] {
             assert_eq!(decoded_header(image, secret), Ok(expected.clone()), "{image}");
         }
-        let credentials_for = |address: &str| json!({"username": "u", "serveraddress": address}).to_string();
+        let credentials_for =
+            |address: &str| json!({"username": "u", "serveraddress": address}).to_string();
         for (image, address, is_sent) in [
             ("nginx", "https://index.docker.io/v1/", true),
             ("ghcr.io/a/b", "https://ghcr.io", true),

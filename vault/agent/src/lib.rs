@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::service::TaskSpec;
-use coffer_core::service::assignment::{Assignment, Facts};
+use coffer_core::service::assignment::{Assignment, TaskMetadata};
 use coffer_core::service::task::TaskState;
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, NetworkPool};
@@ -53,7 +53,7 @@ pub use handle::AgentHandle;
 pub use logs::{LINE_KIB_MAX, LogLine, Logs, Range, TaskSelection};
 pub use reports::RoleHandle;
 use reports::{Reports, RoleReceiver};
-use run::{Order, TaskOrigin};
+use run::{TaskCommand, TaskOrigin};
 pub use takeover::{InheritedTasks, TakeoverError, inherit};
 use templates::TemplateNode;
 pub(crate) use work::Work;
@@ -95,16 +95,16 @@ struct Agent {
     reports: Reports,
     certificates: Arc<CertificateClient>,
     /// The channel for sending instructions to each running task.
-    running: BTreeMap<TaskId, watch::Sender<Order>>,
+    running: BTreeMap<TaskId, watch::Sender<TaskCommand>>,
     /// Every task that this process has started and that the cluster still lists. If such a task is
     /// no longer running, its final report is on its way, so it must not be reported as lost.
     started: BTreeSet<TaskId>,
     users: run::Users,
     /// Tasks from a previous daemon that have not been adopted yet.
-    held: BTreeMap<TaskId, (HandedOverTask, run::UserLease)>,
+    inherited: BTreeMap<TaskId, (HandedOverTask, run::UserLease)>,
     /// Whether the cluster has confirmed this node's assignments.
-    is_known: bool,
-    here: TemplateNode,
+    is_confirmed: bool,
+    node: TemplateNode,
     containers: Option<Arc<Containers>>,
 }
 
@@ -137,19 +137,19 @@ async fn serve(
         certificates: Arc::clone(&certificates),
         works: watch::Sender::new(Arc::default()),
         reports: Reports::start(roles.clone()),
-        here: node,
+        node,
         containers,
         setup: Arc::new(setup),
         running: BTreeMap::new(),
         started: BTreeSet::new(),
         users: run::Users::default(),
-        held: BTreeMap::new(),
-        is_known: false,
+        inherited: BTreeMap::new(),
+        is_confirmed: false,
     };
     for task in inherited {
         // Reserve the task's user ID before it can be assigned to a new task.
         let user_lease = agent.users.reserve(task.record.uid);
-        agent.held.insert(task.id, (task, user_lease));
+        agent.inherited.insert(task.id, (task, user_lease));
     }
     let mut is_first = true;
     loop {
@@ -178,11 +178,11 @@ impl Agent {
         if !is_first {
             // Right after a role change, the new handle has no assignments yet or is replaying old
             // ones. Following them would stop the running tasks.
-            role.known().await;
-            self.is_known = true;
+            role.wait_until_synced().await;
+            self.is_confirmed = true;
         }
         let mut works = role.works();
-        let mut confirmation = Box::pin(role.known());
+        let mut confirmation = Box::pin(role.wait_until_synced());
         loop {
             let work = Arc::clone(&works.borrow_and_update());
             self.works.send_replace(Arc::clone(&work));
@@ -192,7 +192,7 @@ impl Agent {
             let deadline = volumes_due.unwrap_or_else(Instant::now);
             tokio::select! {
                 () = sleep_until(deadline), if volumes_due.is_some() => {}
-                () = &mut confirmation, if !self.is_known => self.is_known = true,
+                () = &mut confirmation, if !self.is_confirmed => self.is_confirmed = true,
                 Ok(()) = works.changed() => {}
                 // The manager has stopped; the daemon decides what becomes of the tasks.
                 else => return std::future::pending().await,
@@ -208,16 +208,16 @@ impl Agent {
         for (id, task) in tasks {
             self.task(role, work, *id, task);
         }
-        if self.is_known {
+        if self.is_confirmed {
             // Stop inherited tasks that the cluster no longer knows.
-            let removed = self.held.extract_if(.., |id, _| !role.has(*id));
+            let removed = self.inherited.extract_if(.., |id, _| !role.has(*id));
             for (_, inherited) in removed.collect::<Vec<_>>() {
-                self.adopt(inherited, Order::Revoke);
+                self.adopt(inherited, TaskCommand::Revoke);
             }
         }
         for (id, order) in &self.running {
             if !tasks.contains_key(id) {
-                order.send_replace(Order::Revoke);
+                order.send_replace(TaskCommand::Revoke);
             }
         }
         self.setup.logs.keep(|id| tasks.contains_key(&id));
@@ -226,13 +226,12 @@ impl Agent {
     /// Updates the volumes to match the assignments. Returns when to check them again.
     fn keep_volumes(&self, work: &Work) -> Option<Instant> {
         // Do not remove anything until the cluster has confirmed the assignments.
-        let volumes = self.setup.volumes.as_ref().filter(|_| self.is_known)?;
+        let volumes = self.setup.volumes.as_ref().filter(|_| self.is_confirmed)?;
         let task_facts = work.assignments.values().filter_map(|task| task.facts.as_ref());
         volumes.assign(task_facts.map(|facts| facts.service_name.clone()).collect());
-        let live = work
-            .assignments
-            .values()
-            .filter(|task| !task.reached.has_ended() && Order::of(task) != Order::Revoke);
+        let live = work.assignments.values().filter(|task| {
+            !task.reached.has_ended() && TaskCommand::of(task) != TaskCommand::Revoke
+        });
         let services = live.filter_map(|task| task.facts.as_ref());
         volumes.expire_orphans(&services.map(|facts| facts.service_name.as_str()).collect())
     }
@@ -243,10 +242,10 @@ impl Agent {
         }
         if let Some(order) = self.running.get(&id) {
             if task.desired != TaskState::Running {
-                order.send_replace(Order::of(task));
+                order.send_replace(TaskCommand::of(task));
             }
-        } else if let Some(inherited) = self.held.remove(&id) {
-            self.adopt(inherited, Order::of(task));
+        } else if let Some(inherited) = self.inherited.remove(&id) {
+            self.adopt(inherited, TaskCommand::of(task));
         } else if let Some((state, error)) = final_state_of_lost_task(task.reached, task.desired) {
             self.reports.ended(id, state, error, None);
         } else if !task.reached.has_ended() {
@@ -269,16 +268,20 @@ impl Agent {
         }
         let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
         let job = run::Job { node_ports: role.node_ports(), api_ports: role.api_ports(), ..job };
-        self.begin(job, TaskOrigin::New(Arc::clone(work)), Order::Run);
+        self.begin(job, TaskOrigin::New(Arc::clone(work)), TaskCommand::Run);
     }
 
     /// Adopts a running task from a previous daemon.
-    fn adopt(&mut self, (inherited, user_lease): (HandedOverTask, run::UserLease), order: Order) {
+    fn adopt(
+        &mut self,
+        (inherited, user_lease): (HandedOverTask, run::UserLease),
+        order: TaskCommand,
+    ) {
         let spec = Arc::clone(&inherited.record.spec);
         let facts = inherited.record.facts.clone();
         // Keep the node details that the task's templates were rendered with.
-        let node = inherited.record.here.clone();
-        let job = run::Job { here: node, ..self.job(inherited.id, spec, facts, user_lease) };
+        let node = inherited.record.node.clone();
+        let job = run::Job { node, ..self.job(inherited.id, spec, facts, user_lease) };
         self.begin(job, TaskOrigin::Held(Box::new(inherited)), order);
     }
 
@@ -286,7 +289,7 @@ impl Agent {
         &self,
         task: TaskId,
         spec: Arc<TaskSpec>,
-        facts: Option<Arc<Facts>>,
+        facts: Option<Arc<TaskMetadata>>,
         user_lease: run::UserLease,
     ) -> run::Job {
         let setup = Arc::clone(&self.setup);
@@ -294,9 +297,10 @@ impl Agent {
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
         // Leave the node ports empty. They are needed only to confine a new task, and `start` sets
         // them.
-        let node = self.here.clone();
+        let node = self.node.clone();
         let node_ports = Vec::new();
-        let (team, service) = facts.as_ref().map_or(("", ""), |facts| (&facts.team, &facts.service_name));
+        let (team, service) =
+            facts.as_ref().map_or(("", ""), |facts| (&facts.team, &facts.service_name));
         let charge = setup.budget.open(team, service);
         run::Job {
             task,
@@ -307,14 +311,14 @@ impl Agent {
             certificates: Arc::clone(&self.certificates),
             user_lease,
             charge,
-            here: node,
+            node,
             node_ports,
             api_ports: Vec::new(),
             containers,
         }
     }
 
-    fn begin(&mut self, job: run::Job, origin: TaskOrigin, initial_order: Order) {
+    fn begin(&mut self, job: run::Job, origin: TaskOrigin, initial_order: TaskCommand) {
         let (order, orders) = watch::channel(initial_order);
         self.running.insert(job.task, order);
         self.started.insert(job.task);
@@ -325,11 +329,11 @@ impl Agent {
     /// periods.
     async fn end(mut self) {
         // Adopt any remaining inherited tasks first, or they would keep running unmanaged.
-        for (_, inherited) in std::mem::take(&mut self.held) {
-            self.adopt(inherited, Order::Stop);
+        for (_, inherited) in std::mem::take(&mut self.inherited) {
+            self.adopt(inherited, TaskCommand::Stop);
         }
         for order in self.running.values() {
-            order.send_replace(Order::End);
+            order.send_replace(TaskCommand::End);
         }
         for order in self.running.values() {
             order.closed().await;

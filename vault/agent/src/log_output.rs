@@ -74,7 +74,8 @@ async fn publish(
         let work = works.borrow();
         work.assignments.get(task).is_some_and(|task| !task.reached.has_ended())
     };
-    let selection = || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(is_running) };
+    let selection =
+        || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(is_running) };
     let streaming = logs.stream_lines(range, selection, sender);
     let (result, ()) = tokio::join!(publishing, streaming);
     if let Err(status) = result {

@@ -224,7 +224,8 @@ mod tests {
 
     async fn sent(logs: &Logs, tail: Option<u32>, since: u64) -> Vec<String> {
         let (sender, receiver) = mpsc::channel(100);
-        let selection = || TaskSelection { tasks: vec![task(1), task(2), task(3)], has_more: false };
+        let selection =
+            || TaskSelection { tasks: vec![task(1), task(2), task(3)], has_more: false };
         logs.stream_lines(Range { tail, since, follow: false }, selection, sender).await;
         all(receiver).await
     }
@@ -232,7 +233,9 @@ mod tests {
     #[tokio::test]
     async fn lines_from_several_tasks_are_merged_by_time() {
         let logs = Logs::default();
-        for (n, timestamp, text) in [(1, 1, "a"), (2, 2, "b"), (2, 3, "c"), (1, 4, "d"), (2, 5, "e")] {
+        for (n, timestamp, text) in
+            [(1, 1, "a"), (2, 2, "b"), (2, 3, "c"), (1, 4, "d"), (2, 5, "e")]
+        {
             write(&logs, n, timestamp, text);
         }
         for (tail, since, expected) in [

@@ -49,7 +49,8 @@ pub(super) async fn authorize(
     let is_allowed = match engine.image_id(repository, tag).await?.map(|id| dir.join(id)) {
         Some(image_dir) => {
             !image_dir.exists()
-                || credential.is_some_and(|credential| image_dir.join(credential.secret.as_str()).exists())
+                || credential
+                    .is_some_and(|credential| image_dir.join(credential.secret.as_str()).exists())
         }
         None => credential.is_none(),
     };

@@ -45,11 +45,11 @@ impl RoleHandle {
     pub(super) fn node_ports(&self) -> Vec<u16> {
         let port_of = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
         let ports: BTreeSet<u16> = match self {
-            Self::Manager(manager) => manager
-                .consensus()
-                .with_state(|state| state.managers().filter_map(|node| port_of(&node.addr)).collect()),
+            Self::Manager(manager) => manager.consensus().with_state(|state| {
+                state.managers().filter_map(|node| port_of(&node.addr)).collect()
+            }),
             Self::Worker(worker) => {
-                worker.known().managers.iter().filter_map(|peer| port_of(&peer.addr)).collect()
+                worker.addresses().managers.iter().filter_map(|peer| port_of(&peer.addr)).collect()
             }
         };
         ports.into_iter().collect()
@@ -58,19 +58,20 @@ impl RoleHandle {
     /// Returns the cluster's ports for the APIs and DNS, if this node is a manager.
     pub(super) fn api_ports(&self) -> Vec<u16> {
         let Self::Manager(manager) = self else { return Vec::new() };
-        let ports = manager.consensus().with_state(|state| Some(state.cluster()?.settings.api.ports()));
+        let ports =
+            manager.consensus().with_state(|state| Some(state.cluster()?.settings.api.ports()));
         ports.into_iter().flatten().collect()
     }
 
     pub(super) fn works(&self) -> watch::Receiver<Arc<Work>> {
         match self {
-            Self::Manager(manager) => work::of_manager(Arc::clone(manager)),
+            Self::Manager(manager) => work::watch_manager(Arc::clone(manager)),
             Self::Worker(worker) => worker.assigned().works(),
         }
     }
 
     /// Waits until this node's assignments are known to be current.
-    pub(super) async fn known(&self) {
+    pub(super) async fn wait_until_synced(&self) {
         match self {
             Self::Manager(manager) => {
                 while manager.read().await.is_err() {
@@ -106,7 +107,8 @@ impl RoleHandle {
             Self::Manager(manager) => {
                 let node = manager.node_id();
                 let to_message = |error: CallError| error.to_string();
-                let changes = manager.volume_news(node, report.clone()).await.map_err(to_message)?;
+                let changes =
+                    manager.volume_report_action(node, report.clone()).await.map_err(to_message)?;
                 manager.restart_turns(node, changes).await.map_err(to_message)
             }
             Self::Worker(worker) => {
@@ -156,7 +158,7 @@ impl Reports {
     }
 
     /// Sets the container that this clone includes in its reports.
-    pub(super) fn name_container(&mut self, container: Option<ContainerStatus>) {
+    pub(super) fn set_container(&mut self, container: Option<ContainerStatus>) {
         self.container = container.map(Arc::new);
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
-use coffer_core::service::assignment::{Assignment, Facts};
+use coffer_core::service::assignment::{Assignment, TaskMetadata};
 use coffer_core::service::task::{ContainerStatus, TaskState};
 use coffer_core::service::{Health, Stop, TaskSpec};
 use coffer_runner::output::Stream;
@@ -42,7 +42,7 @@ const REVOKE_AFTER: Duration = Duration::from_secs(20);
 
 /// An instruction from the agent to a task. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Order {
+pub(super) enum TaskCommand {
     Run,
     Stop,
     /// Stop the task and revoke its files after a short delay, because its service or one of its
@@ -54,7 +54,7 @@ pub(super) enum Order {
     Kill,
 }
 
-impl Order {
+impl TaskCommand {
     /// Returns the instruction that matches a task's assignment.
     pub(super) fn of(task: &Assignment) -> Self {
         if task.desired == TaskState::KILL {
@@ -114,13 +114,13 @@ impl Drop for UserLease {
 pub(super) struct Job {
     pub task: TaskId,
     pub spec: Arc<TaskSpec>,
-    pub facts: Option<Arc<Facts>>,
+    pub facts: Option<Arc<TaskMetadata>>,
     pub setup: Arc<AgentSetup>,
     pub reports: Reports,
     pub certificates: Arc<CertificateClient>,
     pub user_lease: UserLease,
     pub charge: Charge,
-    pub here: TemplateNode,
+    pub node: TemplateNode,
     /// The managers' node ports at the time the task starts. The task is blocked from using them.
     pub node_ports: Vec<u16>,
     /// The API ports at the time the task starts. The task may connect to them, but not bind them.
@@ -146,7 +146,7 @@ pub(super) struct StartedTask {
     /// The descriptors to save with the supervisor, if there is one.
     pub task_fds: Option<TaskDescriptors>,
     /// The image's health check, if the service does not specify one.
-    pub own_health: Option<Health>,
+    pub image_health: Option<Health>,
     /// The container's status, if the task is a container that was just started.
     pub container: Option<ContainerStatus>,
 }
@@ -158,7 +158,7 @@ impl Job {
         mut self,
         origin: TaskOrigin,
         works: watch::Receiver<Arc<Work>>,
-        mut orders: watch::Receiver<Order>,
+        mut orders: watch::Receiver<TaskCommand>,
     ) {
         let id = self.task;
         let mut versions = TaskVersions::new(&self.spec.grants);
@@ -167,9 +167,9 @@ impl Job {
         let mut renewer = Renewer::new(&self, works.clone());
         let started = self.begin(origin, &mut versions, &mut renewer, &works, &mut orders).await;
         let Some(mut started) = started else { return self.leave_volumes() };
-        self.reports.name_container(started.container.take());
+        self.reports.set_container(started.container.take());
         self.note_unaudited(&started.delivered, &versions);
-        if let Some(health) = started.own_health.take() {
+        if let Some(health) = started.image_health.take() {
             // Store the image's check in the spec, so that the next daemon has it too.
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
             self.spec = Arc::new(spec);
@@ -184,16 +184,16 @@ impl Job {
         mut versions: TaskVersions,
         mut renewals: Renewals,
         mut works: watch::Receiver<Arc<Work>>,
-        mut orders: watch::Receiver<Order>,
+        mut orders: watch::Receiver<TaskCommand>,
     ) {
         let id = self.task;
         let mut health = self.watch_health(&running, &mut versions);
         let init_pid = running.init_pid();
         self.keep(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
-        let outputs = gather(&self.setup.logs, id, &mut running);
+        let outputs = capture_output(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
-        let mut last_order = Order::Run;
+        let mut last_order = TaskCommand::Run;
         let mut revoke_at = None;
         if versions.unhealthy.is_some() {
             // The previous daemon may have exited before it could stop the task.
@@ -205,7 +205,7 @@ impl Job {
             };
             tokio::select! {
                 exit = running.wait() => break exit,
-                work = self.next_change(&mut works, &versions), if last_order < Order::Revoke => {
+                work = self.next_change(&mut works, &versions), if last_order < TaskCommand::Revoke => {
                     let signal = tokio::select! {
                         biased;
                         signal = self.redeliver(work, &delivered, &mut versions, save) => signal,
@@ -217,7 +217,7 @@ impl Job {
                         stop.signal(signal.number().into()).await.ok();
                     }
                 }
-                Some(update) = renewals.updates.recv(), if last_order == Order::Run => tokio::select! {
+                Some(update) = renewals.updates.recv(), if last_order == TaskCommand::Run => tokio::select! {
                     biased;
                     _ = next_order(&mut orders, last_order) => {}
                     () = self.update_certificates(update, &delivered, &mut versions, save) => {}
@@ -228,20 +228,20 @@ impl Job {
                     save(&versions);
                 }
                 state = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
-                    if self.set_health(state, &mut versions, save) && last_order == Order::Run {
+                    if self.set_health(state, &mut versions, save) && last_order == TaskCommand::Run {
                         tracing::info!(task = %id, why = versions.unhealthy, "stopping an unhealthy task");
                         renewals.stop();
                         self.stop(&stop, self.spec.stop.grace_ns).await;
                     }
                 }
-                order = next_order(&mut orders, last_order), if last_order < Order::Kill => {
+                order = next_order(&mut orders, last_order), if last_order < TaskCommand::Kill => {
                     renewals.stop();
-                    if order == Order::Revoke {
+                    if order == TaskCommand::Revoke {
                         revoke_at = Some(Instant::now() + REVOKE_AFTER);
                     }
                     // Do not signal again, because many programs treat a second signal as a request
                     // to abort.
-                    if (std::mem::replace(&mut last_order, order), order) != (Order::Stop, Order::Revoke) {
+                    if (std::mem::replace(&mut last_order, order), order) != (TaskCommand::Stop, TaskCommand::Revoke) {
                         self.stop(&stop, order.grace_ns(self.spec.stop)).await;
                     }
                 }
@@ -251,8 +251,13 @@ impl Job {
         drop((renewals, delivered));
         self.setup.logs.end(id, self.setup.budget.for_ended());
         self.leave_volumes();
-        self.report_end(&exit, last_order > Order::Run, versions.unhealthy, task_fds.is_some())
-            .await;
+        self.report_end(
+            &exit,
+            last_order > TaskCommand::Run,
+            versions.unhealthy,
+            task_fds.is_some(),
+        )
+        .await;
     }
 
     /// Reports how the task exited. `is_saved` is set if the supervisor has a record of it.
@@ -288,7 +293,7 @@ impl Job {
         versions: &mut TaskVersions,
         renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
-        orders: &mut watch::Receiver<Order>,
+        orders: &mut watch::Receiver<TaskCommand>,
     ) -> Option<StartedTask> {
         let id = self.task;
         let started = match origin {
@@ -312,7 +317,7 @@ impl Job {
                     Some(files) => Some(files),
                     None => self.resume_files(versions).await,
                 };
-                if let Some(files) = files.filter(|_| *orders.borrow() == Order::Run) {
+                if let Some(files) = files.filter(|_| *orders.borrow() == TaskCommand::Run) {
                     self.publish_to_volumes(files, versions);
                 }
                 return Some(started);
@@ -336,7 +341,7 @@ impl Job {
         versions: &mut TaskVersions,
         renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
-        orders: &mut watch::Receiver<Order>,
+        orders: &mut watch::Receiver<TaskCommand>,
     ) -> Option<Result<StartedTask, RunError>> {
         let preparing = async {
             let work = match self.fetch_certificates(work, versions, renewer, works.clone()).await {
@@ -348,7 +353,7 @@ impl Job {
         };
         let (permit, prepared) = tokio::select! {
             biased;
-            _ = next_order(orders, Order::Run) => return None,
+            _ = next_order(orders, TaskCommand::Run) => return None,
             prepared = preparing => prepared,
         };
         let starting = async { self.start(prepared?, versions, works).await };
@@ -360,7 +365,7 @@ impl Job {
         self.reports.prepares(self.task);
         tokio::select! {
             result = starting => Some(result),
-            _ = next_order(orders, Order::Run) => None,
+            _ = next_order(orders, TaskCommand::Run) => None,
         }
     }
 
@@ -372,7 +377,9 @@ impl Job {
         versions: &TaskVersions,
     ) -> Arc<Work> {
         let has_changed = |work: &Arc<Work>| {
-            work.assignments.get(&self.task).is_some_and(|assignment| versions.is_changed_by(assignment))
+            work.assignments
+                .get(&self.task)
+                .is_some_and(|assignment| versions.is_changed_by(assignment))
         };
         let Ok(work) = works.wait_for(has_changed).await.map(|work| Arc::clone(&work)) else {
             return std::future::pending().await;
@@ -442,7 +449,7 @@ impl Job {
             files: None,
             running,
             task_fds: Some(task_fds),
-            own_health: None,
+            image_health: None,
             container: None,
         })
     }
@@ -464,7 +471,7 @@ impl Job {
         let mut versions = versions.clone();
         if is_in_memory {
             // The kernel keeps open in-memory files alive, so previous versions need not be saved.
-            versions.files.iter_mut().for_each(|file| file.former = None);
+            versions.files.iter_mut().for_each(|file| file.previous = None);
             versions.drop_unused();
         }
         let record = SavedTaskRecord {
@@ -473,7 +480,7 @@ impl Job {
             uid: self.user_lease.uid,
             versions,
             facts: self.facts.clone(),
-            here: self.here.clone(),
+            node: self.node.clone(),
             secrets: SavedBackend::of(&delivered.secrets),
             configs: delivered.configs.as_ref().map(SavedBackend::of),
         };
@@ -519,16 +526,23 @@ async fn next_condition(
 
 /// Waits for an instruction that takes precedence over `last_order`. Returns `Order::End` if the
 /// agent is gone.
-async fn next_order(orders: &mut watch::Receiver<Order>, last_order: Order) -> Order {
+async fn next_order(
+    orders: &mut watch::Receiver<TaskCommand>,
+    last_order: TaskCommand,
+) -> TaskCommand {
     match orders.wait_for(|order| *order > last_order).await.map(|order| *order) {
         Ok(order) => order,
-        Err(_) if last_order < Order::End => Order::End,
+        Err(_) if last_order < TaskCommand::End => TaskCommand::End,
         Err(_) => std::future::pending().await,
     }
 }
 
 /// Copies a task's output into its ring buffer until both streams are closed.
-fn gather(logs: &Logs, id: TaskId, running: &mut RunningTask) -> impl Future<Output = ()> + use<> {
+fn capture_output(
+    logs: &Logs,
+    id: TaskId,
+    running: &mut RunningTask,
+) -> impl Future<Output = ()> + use<> {
     let streams = running.take_output().map(|output| {
         let out = tokio::spawn(copy(logs.clone(), id, Stream::Stdout, output.stdout));
         let err = tokio::spawn(copy(logs.clone(), id, Stream::Stderr, output.stderr));
@@ -584,9 +598,11 @@ mod tests {
     #[test]
     fn daemon_shutdown_caps_grace_periods_at_30_seconds() {
         let week = 7 * 86_400;
-        for (order, requested, expected) in
-            [(Order::Stop, week, week), (Order::End, week, 30), (Order::End, 10, 10)]
-        {
+        for (order, requested, expected) in [
+            (TaskCommand::Stop, week, week),
+            (TaskCommand::End, week, 30),
+            (TaskCommand::End, 10, 10),
+        ] {
             let stop = Stop { grace_ns: requested * 1_000_000_000, ..Stop::default() };
             assert_eq!(order.grace_ns(stop), expected * 1_000_000_000, "{order:?} {requested}");
         }

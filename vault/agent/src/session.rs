@@ -30,7 +30,7 @@ pub struct SessionUpdate {
     /// The root CA bundle in PEM, or empty if the update does not include it.
     pub roots: String,
     /// Whether the node should renew its certificate.
-    pub is_renewal_wanted: bool,
+    pub is_renewal_requested: bool,
 }
 
 fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
@@ -164,6 +164,6 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
         availability,
         managers: peers.take(MANAGERS_LISTED_MAX).collect(),
         roots,
-        is_renewal_wanted: issuance == rotate,
+        is_renewal_requested: issuance == rotate,
     })
 }

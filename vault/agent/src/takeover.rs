@@ -76,10 +76,14 @@ pub fn inherit(
     for (task, _) in &visible_tasks {
         let service = task.record.facts.as_ref().map(|facts| facts.service);
         for backend in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
-            backend.subtree().into_iter().for_each(|id| context.opens.register(id, task.id, service));
+            backend
+                .subtree()
+                .into_iter()
+                .for_each(|id| context.opens.register(id, task.id, service));
         }
     }
-    let shared = files.map(|files| resume(files, &visible_tasks, &saved_waiters, context)).transpose()?;
+    let shared =
+        files.map(|files| resume(files, &visible_tasks, &saved_waiters, context)).transpose()?;
     let tasks = visible_tasks.into_iter().filter_map(|(task, visible)| {
         let id = task.id;
         restore_task(task, visible, (shared.as_ref(), &saved_waiters), context)
@@ -102,30 +106,39 @@ fn resume(
 ) -> Result<Arc<FileSystem>, TakeoverError> {
     let invalid_data = || io::Error::from(io::ErrorKind::InvalidData);
     let (key, offered) = saved.note.split_first_chunk::<16>().ok_or_else(invalid_data)?;
-    let offered = offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(invalid_data)?;
-    let published = tasks.iter().flat_map(|(task, VisibleFiles { now: current, former: previous, namespace })| {
-        let secrets = (task.record.secrets, &current.secrets, previous.as_ref().map(|previous| &previous.secrets));
-        let configs = task.record.configs.zip(current.configs.as_ref()).map(|(kind, files)| {
-            (kind, files, previous.as_ref().and_then(|previous| previous.configs.as_ref()))
+    let offered =
+        offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(invalid_data)?;
+    let published =
+        tasks.iter().flat_map(|(task, VisibleFiles { current, previous, namespace })| {
+            let secrets = (
+                task.record.secrets,
+                &current.secrets,
+                previous.as_ref().map(|previous| &previous.secrets),
+            );
+            let configs = task.record.configs.zip(current.configs.as_ref()).map(|(kind, files)| {
+                (kind, files, previous.as_ref().and_then(|previous| previous.configs.as_ref()))
+            });
+            [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, previous)| {
+                let files = files.clone();
+                let previous = previous.cloned();
+                let namespace = namespace.clone();
+                match kind {
+                    SavedBackend::Shared(id) => {
+                        Some(PublishedSubtree { id, files, previous_files: previous, namespace })
+                    }
+                    SavedBackend::Dedicated { .. } | SavedBackend::Memory => None,
+                }
+            })
         });
-        [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, previous)| {
-            let files = files.clone();
-            let previous = previous.cloned();
-            let namespace = namespace.clone();
-            match kind {
-                SavedBackend::Shared(id) => Some(PublishedSubtree { id, files, former: previous, namespace }),
-                SavedBackend::Dedicated { .. } | SavedBackend::Memory => None,
-            }
-        })
-    });
     let saved_system = saved_file_system(saved.files, offered, saved_waiters.get(WAITERS))?;
-    let system = FileSystem::resume(options(*key, None, context), saved_system, published.collect())?;
+    let system =
+        FileSystem::resume(options(*key, None, context), saved_system, published.collect())?;
     Ok(Arc::new(system))
 }
 
 fn saved_file_system(
     fds: Vec<OwnedFd>,
-    offered: u64,
+    capabilities: u64,
     waiters: Option<&Vec<u64>>,
 ) -> io::Result<coffer_fusefs::SavedFileSystem> {
     let mut fds = fds.into_iter();
@@ -136,7 +149,7 @@ fn saved_file_system(
         device,
         root,
         namespace: fds.next(),
-        offered,
+        capabilities,
         waiters: waiters.cloned().unwrap_or_default(),
     })
 }
@@ -144,7 +157,7 @@ fn saved_file_system(
 /// Restores a task and its files, whichever backend serves them.
 fn restore_task(
     task: SavedTask,
-    VisibleFiles { now: current, former: previous, namespace }: VisibleFiles,
+    VisibleFiles { current, previous, namespace }: VisibleFiles,
     shared_state: (Option<&Arc<FileSystem>>, &WaitersByKey),
     context: &DeliveryContext,
 ) -> Result<HandedOverTask, TakeoverError> {
@@ -157,7 +170,8 @@ fn restore_task(
         previous.map_or((None, None), |previous| (Some(previous.secrets), previous.configs));
     let secrets = restore_dir(record.secrets, (current.secrets, secrets_before), secret_fds)?;
     let configs = record.configs.zip(current.configs);
-    let configs = configs.map(|(kind, current)| restore_dir(kind, (current, configs_before), config_fds));
+    let configs =
+        configs.map(|(kind, current)| restore_dir(kind, (current, configs_before), config_fds));
     let configs = configs.transpose()?;
     Ok(HandedOverTask { id, record, task_fds, files: DeliveredFiles { secrets, configs } })
 }
@@ -177,11 +191,19 @@ fn backend(
             Ok(FileBackend::Shared(Arc::clone(shared), id))
         }
         SavedBackend::Dedicated { alone: owner, key, offered } => {
-            let saved_system = saved_file_system(descriptors, offered, saved_waiters.get(&waiters(Some(owner))))?;
-            let published =
-                PublishedSubtree { id: owner.id, files, former: previous, namespace: namespace.clone() };
-            let system =
-                FileSystem::resume(options(key, Some(owner), context), saved_system, vec![published])?;
+            let saved_system =
+                saved_file_system(descriptors, offered, saved_waiters.get(&waiters(Some(owner))))?;
+            let published = PublishedSubtree {
+                id: owner.id,
+                files,
+                previous_files: previous,
+                namespace: namespace.clone(),
+            };
+            let system = FileSystem::resume(
+                options(key, Some(owner), context),
+                saved_system,
+                vec![published],
+            )?;
             Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, owner, key, context)))
         }
         SavedBackend::Memory => {

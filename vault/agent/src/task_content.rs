@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_core::service::assignment::Facts;
+use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::VOLUME_LABEL;
 use coffer_core::service::{Delivery, Follow, Signal};
@@ -25,8 +25,8 @@ impl Job {
     pub(super) fn recipient(&self) -> Recipient {
         let spec = Arc::clone(&self.spec);
         let facts = self.facts.clone();
-        let node = self.here.clone();
-        Recipient { task: self.task, spec, facts, here: node, platform: None }
+        let node = self.node.clone();
+        Recipient { task: self.task, spec, facts, node, platform: None }
     }
 
     /// Decrypts the versions assigned to the task, if they fit in the node's memory budget. Returns
@@ -36,7 +36,7 @@ impl Job {
         values: &Values,
         versions: &mut TaskVersions,
     ) -> Result<usize, RunError> {
-        let cost = task_cost(&self.spec, versions.wanted_bytes(values));
+        let cost = task_cost(&self.spec, versions.desired_bytes(values));
         self.charge.raise(cost)?;
         versions.open(values)?;
         Ok(cost)
@@ -62,7 +62,7 @@ impl Job {
 
     /// Returns the cost of a task whose values are already decrypted, not including its files.
     fn opened_cost(&self, versions: &TaskVersions) -> usize {
-        task_cost(&self.spec, versions.wanted_bytes(&Values::Opened(versions.values.clone())))
+        task_cost(&self.spec, versions.desired_bytes(&Values::Opened(versions.values.clone())))
     }
 
     async fn fill_files(&self, versions: &TaskVersions) -> Result<Files, RunError> {
@@ -73,7 +73,9 @@ impl Job {
         let recipient = self.recipient();
         let versions = versions.clone();
         let mut files = recipient
-            .fill(move |renderer| task_files::files(renderer, owner, &versions, |file| file.wanted))
+            .fill(move |renderer| {
+                task_files::files(renderer, owner, &versions, |file| file.desired)
+            })
             .await?;
         files.secrets.extend(certificates);
         Ok(files)
@@ -129,7 +131,7 @@ impl Job {
             service: facts.service,
             files: secrets,
             standby_files: task_files::standby_files(&self.spec),
-            former_certificates: previous_certificates,
+            previous_certificates,
         };
         volumes.publish(&facts.service_name, source);
     }
@@ -170,7 +172,7 @@ impl Job {
     ) -> Option<Signal> {
         let id = self.task;
         let assignment = work.assignments.get(&self.task)?;
-        let changes_files = versions.set_wanted(assignment);
+        let changes_files = versions.set_desired(assignment);
         let signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,
             // The files do not need updating, but report anyway, because there may have been an
@@ -187,7 +189,7 @@ impl Job {
         let files = async { self.files(cost? + delivered.old_bytes(), versions).await }.await;
         let result = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
-            next.mark_shown();
+            next.mark_delivered();
             // Save the new versions with the supervisor before publishing them. Otherwise the next
             // daemon could restore the old versions.
             save(&next);
@@ -225,7 +227,7 @@ impl Job {
     ) {
         let mut next = TaskVersions { certificates, ..versions.clone() };
         // A renewal must not deliver secret versions that the task does not follow.
-        next.files.iter_mut().for_each(|file| file.wanted = file.shown);
+        next.files.iter_mut().for_each(|file| file.desired = file.current);
         let outcome = if changes_files {
             self.switch(&next, delivered, &save).await.inspect_err(|_| save(versions))
         } else {
@@ -257,6 +259,6 @@ impl Job {
     }
 }
 
-pub(super) fn is_volume(facts: &Facts) -> bool {
+pub(super) fn is_volume(facts: &TaskMetadata) -> bool {
     facts.labels.as_map().contains_key(VOLUME_LABEL)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::id::ObjectId;
 use coffer_core::secret::Class;
-use coffer_core::service::assignment::Facts;
+use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
 use coffer_fusefs::{AccessScope, File, FileName};
 
@@ -90,12 +90,18 @@ pub(super) fn files(
     let mut granted_values = Vec::new();
     let files = versions.files.iter().enumerate().filter(|(_, file)| file.grant.is_file());
     for (position, file) in files {
-        let entry = file.key(select_version(file)).and_then(|key| versions.values.get_key_value(&key));
+        let entry =
+            file.key(select_version(file)).and_then(|key| versions.values.get_key_value(&key));
         let Some((key, value)) = entry else {
             let (class, name) = class_and_name(&file.grant);
             return Err(RunError::Missing(class, name));
         };
-        granted_values.push(GrantedValue { position, grant: &file.grant, version: key.version, value });
+        granted_values.push(GrantedValue {
+            position,
+            grant: &file.grant,
+            version: key.version,
+            value,
+        });
     }
     let mut secrets = Vec::new();
     let mut configs = Vec::new();
@@ -112,7 +118,7 @@ pub(super) fn files(
 /// Builds the files of a task's certificates, given one set for each.
 pub(super) fn certificate_files<'a>(
     spec: &TaskSpec,
-    facts: Option<&Facts>,
+    facts: Option<&TaskMetadata>,
     owner: (u32, u32),
     sets: impl Iterator<Item = &'a CertificateSet>,
 ) -> Result<Vec<File>, RunError> {
@@ -206,7 +212,8 @@ mod tests {
             grant(Class::Config, "etc/b"),
         ];
         let spec = TaskSpec { grants, ..TaskSpec::default() };
-        let names = spec.grants.iter().enumerate().map(|(position, grant)| file_name(position, grant));
+        let names =
+            spec.grants.iter().enumerate().map(|(position, grant)| file_name(position, grant));
         let expected =
             ["pw", "key", "2-key", "app.toml", "4-nginx.conf", "plain", "tls/key", "etc/b"];
         assert_eq!(names.collect::<Vec<_>>(), expected);

@@ -97,13 +97,14 @@ struct RenderedSettings {
 impl RenderedSettings {
     fn fill(renderer: &Renderer<'_>) -> Result<Self, RunError> {
         let spec = renderer.spec();
-        let hostname = spec.hostname.as_ref().map(|name| renderer.text(name.as_str())).transpose()?;
+        let hostname =
+            spec.hostname.as_ref().map(|name| renderer.text(name.as_str())).transpose()?;
         if hostname.as_ref().is_some_and(|name| !Hostname::is_plain(name)) {
             return Err(RunError::Hostname);
         }
         let container = spec.image.as_ref().map(|image| {
             let name = renderer.text("{{.Task.Name}}")?;
-            Ok::<_, RunError>((name, container_settings::filled(renderer, &image.options)?))
+            Ok::<_, RunError>((name, container_settings::render_options(renderer, &image.options)?))
         });
         Ok(Self { hostname, env: renderer.env()?, container: container.transpose()? })
     }
@@ -144,7 +145,7 @@ impl Job {
         versions: &mut TaskVersions,
     ) -> Result<RenderedTask, RunError> {
         if let Some(assignment) = work.assignments.get(&self.task) {
-            versions.set_wanted(assignment);
+            versions.set_desired(assignment);
         }
         let cost = self.open(&work.values, versions)?;
         let registry = self.registry(&work)?;
@@ -174,7 +175,7 @@ impl Job {
         let configs = files.configs.clone().map(|files| delivery.deliver(method, files, identity));
         let configs = configs.transpose()?;
         let (configs, config_mount) = configs.unzip();
-        versions.mark_shown();
+        versions.mark_delivered();
         let mounts = TaskMounts { secrets: mount, configs: config_mount };
         let delivered = DeliveredFiles { secrets, configs };
         let mut image_health = None;
@@ -184,13 +185,14 @@ impl Job {
             Some((image, (name, options))) => {
                 let spec = self.container_spec(image, &options, name, env, hostname);
                 let container = self.container(&spec, registry, mounts, &delivered).await?;
-                image_health = health::of_image(container.check());
+                image_health = health::parse_image_check(container.check());
                 // Pulling the image may have taken an hour, so check for newer versions.
                 let work = Arc::clone(&works.borrow());
                 files = self.catch_up(work, &delivered, versions).await?.unwrap_or(files);
                 let id = container.id().to_owned();
                 let running = self.start_container(container, &delivered).await?;
-                container_status = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
+                container_status =
+                    Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
                 running
             }
         };
@@ -205,7 +207,7 @@ impl Job {
             files: Some(files),
             running,
             task_fds,
-            own_health: image_health,
+            image_health,
             container: container_status,
         })
     }
@@ -267,7 +269,7 @@ impl Job {
             links: links(&self.spec),
             staging_dir: self.setup.run_dir.join(format!("{STAGING_PREFIX}{}", self.task)),
             test: self.test(),
-            uses_own_test: self.spec.health.is_none() && !image.options.has_no_health_check,
+            uses_image_test: self.spec.health.is_none() && !image.options.has_no_health_check,
             name,
         }
     }
@@ -298,8 +300,7 @@ impl Job {
         let containers = self.containers.as_ref().ok_or(RunError::NoEngine)?;
         containers.make_bridges(self.spec.networks()).await?;
         let dir = &self.setup.private_images;
-        private_images::authorize(&containers.engine, dir, &spec.image, registry.as_ref())
-            .await?;
+        private_images::authorize(&containers.engine, dir, &spec.image, registry.as_ref()).await?;
         let header = registry.map(|credential| credential.header);
         let container = Container::create(&containers.engine, spec, header, mounts).await?;
         for attachment in self.spec.networks().iter().skip(1) {
@@ -334,7 +335,8 @@ impl Job {
     /// Returns the container's published ports. They are informational, so a failed lookup does not
     /// fail the task.
     async fn ports_of(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
-        let Some(containers) = self.containers.as_ref().filter(|_| !options.ports.is_empty()) else {
+        let Some(containers) = self.containers.as_ref().filter(|_| !options.ports.is_empty())
+        else {
             return Vec::new();
         };
         containers.engine.ports(container).await.unwrap_or_default()
@@ -348,14 +350,14 @@ impl Job {
         versions: &mut TaskVersions,
     ) -> Result<Option<Files>, RunError> {
         let assignment = work.assignments.get(&self.task);
-        if !assignment.is_some_and(|assignment| versions.set_wanted(assignment)) {
+        if !assignment.is_some_and(|assignment| versions.set_desired(assignment)) {
             return Ok(None);
         }
         let cost = self.open(&work.values, versions)?;
         drop(work);
         let files = self.files(cost, versions).await?;
         delivered.replace(files.clone()).map_err(RunError::Replace)?;
-        versions.mark_shown();
+        versions.mark_delivered();
         Ok(Some(files))
     }
 
@@ -364,7 +366,7 @@ impl Job {
         let service =
             self.facts.as_ref().map_or_else(String::new, |facts| facts.service.to_string());
         let labels = [
-            (coffer_runner::NODE_LABEL, self.here.node_id.clone()),
+            (coffer_runner::NODE_LABEL, self.node.node_id.clone()),
             (coffer_runner::TASK_LABEL, self.task.to_string()),
             ("com.docker.swarm.service.id", service),
             ("com.docker.swarm.service.name", self.service_name().to_owned()),

@@ -34,12 +34,12 @@ pub(super) struct TaskVersions {
 pub(super) struct FileVersions {
     pub grant: Grant,
     /// The version that the agent last tried to deliver.
-    pub wanted: Option<u32>,
+    pub desired: Option<u32>,
     /// The version currently in the file.
-    pub shown: Option<u32>,
+    pub current: Option<u32>,
     /// The previous version, which a process may still have open. Equals `shown` if the file never
     /// changed.
-    pub former: Option<u32>,
+    pub previous: Option<u32>,
 }
 
 impl FileVersions {
@@ -54,9 +54,9 @@ impl TaskVersions {
     pub(super) fn new(grants: &[Grant]) -> Self {
         let file = |grant: &Grant| FileVersions {
             grant: grant.clone(),
-            wanted: None,
-            shown: None,
-            former: None,
+            desired: None,
+            current: None,
+            previous: None,
         };
         Self { files: grants.iter().map(file).collect(), ..Self::default() }
     }
@@ -67,18 +67,18 @@ impl TaskVersions {
         // previous one.
         assignment.seen > self.seen
             || assignment.seen == self.seen
-                && assigned.any(|(assigned, file)| assigned.is_some() && *assigned != file.wanted)
+                && assigned.any(|(assigned, file)| assigned.is_some() && *assigned != file.desired)
     }
 
     /// Updates the wanted versions from an assignment, keeping the current version wherever the
     /// assignment has none. Returns whether any file changes. A change to the registry credential
     /// does not count.
-    pub(super) fn set_wanted(&mut self, assignment: &Assignment) -> bool {
+    pub(super) fn set_desired(&mut self, assignment: &Assignment) -> bool {
         self.seen = self.seen.max(assignment.seen);
         let mut changes_files = false;
         for (assigned, file) in assignment.versions.iter().zip(&mut self.files) {
-            if assigned.is_some() && *assigned != file.wanted {
-                file.wanted = *assigned;
+            if assigned.is_some() && *assigned != file.desired {
+                file.desired = *assigned;
                 changes_files |= file.grant.is_file();
             }
         }
@@ -86,13 +86,13 @@ impl TaskVersions {
     }
 
     /// Returns the total size of the wanted values, counting each version once.
-    pub(super) fn wanted_bytes(&self, values: &Values) -> usize {
-        values.length(self.files.iter().filter_map(|file| file.key(file.wanted)).collect())
+    pub(super) fn desired_bytes(&self, values: &Values) -> usize {
+        values.length(self.files.iter().filter_map(|file| file.key(file.desired)).collect())
     }
 
     /// Decrypts the wanted values that have not been decrypted yet.
     pub(super) fn open(&mut self, values: &Values) -> Result<(), RunError> {
-        let desired = self.files.iter().filter_map(|file| Some((file.key(file.wanted)?, file)));
+        let desired = self.files.iter().filter_map(|file| Some((file.key(file.desired)?, file)));
         let missing: BTreeMap<_, _> =
             desired.filter(|(key, _)| !self.values.contains_key(key)).collect();
         let mut reader = values.reader();
@@ -108,17 +108,17 @@ impl TaskVersions {
     }
 
     /// Marks the wanted versions as delivered.
-    pub(super) fn mark_shown(&mut self) {
-        for file in self.files.iter_mut().filter(|file| file.shown != file.wanted) {
-            file.former = file.shown.or(file.wanted);
-            file.shown = file.wanted;
+    pub(super) fn mark_delivered(&mut self) {
+        for file in self.files.iter_mut().filter(|file| file.current != file.desired) {
+            file.previous = file.current.or(file.desired);
+            file.current = file.desired;
         }
         self.drop_unused();
     }
 
     /// Drops values that are no longer needed or were never delivered.
     pub(super) fn drop_unused(&mut self) {
-        let keys = |file: &FileVersions| [file.key(file.shown), file.key(file.former)];
+        let keys = |file: &FileVersions| [file.key(file.current), file.key(file.previous)];
         let needed: BTreeSet<_> = self.files.iter().flat_map(keys).flatten().collect();
         self.values.retain(|key, _| needed.contains(key));
     }
@@ -126,7 +126,7 @@ impl TaskVersions {
     /// Returns the distinct versions currently in the task's files.
     pub(super) fn held(&self) -> Vec<HeldVersion> {
         let files = self.files.iter().filter(|file| file.grant.is_file());
-        let versions = files.filter_map(|file| Some(file.grant.held(file.shown?)));
+        let versions = files.filter_map(|file| Some(file.grant.held(file.current?)));
         versions.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
@@ -149,10 +149,10 @@ mod tests {
             ([3, 2], [2, 1]),
             ([3, 2], [2, 1]),
         ] {
-            versions.files[0].wanted = Some(desired[0]);
-            versions.files[1].wanted = Some(desired[1]);
-            versions.mark_shown();
-            let actual: Vec<_> = versions.files.iter().map(|file| file.former).collect();
+            versions.files[0].desired = Some(desired[0]);
+            versions.files[1].desired = Some(desired[1]);
+            versions.mark_delivered();
+            let actual: Vec<_> = versions.files.iter().map(|file| file.previous).collect();
             assert_eq!(actual, expected.map(Some), "{desired:?}");
         }
     }

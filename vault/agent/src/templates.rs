@@ -8,7 +8,7 @@ use std::sync::Arc;
 use coffer_core::id::TaskId;
 use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use coffer_core::secret::Class;
-use coffer_core::service::assignment::Facts;
+use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::template::{self, Subject, Template, TemplateError, TemplateLookup, WorkBudget};
 use coffer_memory::{GuardError, Guarded};
@@ -59,23 +59,23 @@ pub struct RenderedValue {
 pub struct Recipient {
     pub task: TaskId,
     pub spec: Arc<TaskSpec>,
-    pub facts: Option<Arc<Facts>>,
-    pub here: TemplateNode,
+    pub facts: Option<Arc<TaskMetadata>>,
+    pub node: TemplateNode,
     /// The operating system and architecture, if they are not this machine's.
     pub platform: Option<(String, String)>,
 }
 
 /// A renderer for one task's templates, which all share a single work limit.
 pub struct Renderer<'a> {
-    of: &'a Recipient,
+    recipient: &'a Recipient,
     work: WorkBudget,
     /// The task's environment variables by name, built on first use.
     env: OnceCell<BTreeMap<&'a str, &'a str>>,
 }
 
 impl Recipient {
-    pub(crate) fn filler(&self, work: WorkBudget) -> Renderer<'_> {
-        Renderer { of: self, work, env: OnceCell::new() }
+    pub(crate) fn renderer(&self, work: WorkBudget) -> Renderer<'_> {
+        Renderer { recipient: self, work, env: OnceCell::new() }
     }
 
     /// Runs `fill` with a small work limit. If the templates exceed it, runs `fill` again on a
@@ -89,7 +89,7 @@ impl Recipient {
     ) -> T {
         static EXPENSIVE: Semaphore = Semaphore::const_new(1);
         {
-            let renderer = self.filler(WorkBudget::quick());
+            let renderer = self.renderer(WorkBudget::quick());
             let output = fill(&renderer);
             if !renderer.work.is_exhausted() {
                 return output;
@@ -98,7 +98,7 @@ impl Recipient {
         let permit = EXPENSIVE.acquire().await;
         blocking_or_never(move || {
             let _permit = permit;
-            fill(&self.filler(WorkBudget::default()))
+            fill(&self.renderer(WorkBudget::default()))
         })
         .await
     }
@@ -106,11 +106,11 @@ impl Recipient {
 
 impl Renderer<'_> {
     pub fn spec(&self) -> &TaskSpec {
-        &self.of.spec
+        &self.recipient.spec
     }
 
     fn subject(&self) -> Result<Subject<'_>, RenderError> {
-        let Recipient { task, facts, here: node, platform, .. } = self.of;
+        let Recipient { task, facts, node, platform, .. } = self.recipient;
         let (os, architecture) = platform.as_ref().map_or((OS, ARCH), |(os, arch)| (os, arch));
         Ok(Subject {
             task: *task,
@@ -137,7 +137,7 @@ impl Renderer<'_> {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
             Ok(format!("{name}={}", self.text(value)?))
         };
-        self.of.spec.env.iter().map(entry).collect()
+        self.recipient.spec.env.iter().map(entry).collect()
     }
 
     /// Renders a secret or config if it is a template. `granted_values` lists the values that the template may
@@ -154,7 +154,8 @@ impl Renderer<'_> {
         let mut created_at = value.created_at;
         let mut inputs_hash = Context::new(&SHA256);
         // If a variable is set twice, the last value wins.
-        let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
+        let env =
+            || self.recipient.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
         let mut look_up = |lookup: TemplateLookup, name: &str| match lookup {
             TemplateLookup::Value(class) => {
                 let is_match = |granted: &&GrantedValue<'_>| {
@@ -226,14 +227,19 @@ mod tests {
         };
         let labels = Labels::parse(BTreeMap::new()).unwrap();
         let service = ServiceId::from_entropy([4; 17]);
-        let facts =
-            Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
+        let facts = TaskMetadata {
+            service,
+            service_name: "web".to_owned(),
+            labels,
+            slot: 2,
+            team: String::new(),
+        };
         let node = TemplateNode { node_id: "n".to_owned(), hostname: "one".to_owned() };
         let task = TaskId::from_entropy([5; 17]);
         let spec = Arc::new(spec);
         let facts = Some(Arc::new(facts));
-        let recipient = Recipient { task, spec, facts, here: node, platform: None };
-        let renderer = recipient.filler(WorkBudget::default());
+        let recipient = Recipient { task, spec, facts, node, platform: None };
+        let renderer = recipient.renderer(WorkBudget::default());
         let password = grant(Class::Secret, "password");
         let plain = grant(Class::Config, "plain");
         let values = [value("{{raw}}", 7, true), value("plain", 3, false)];
@@ -243,8 +249,9 @@ mod tests {
             [password, GrantedValue { position: 1, grant: &plain, version: 1, value: &values[1] }]
         };
         let text = "{{env \"AT\"}} {{secret \"password\"}} {{config \"plain\"}}{{env \"NO\"}}";
-        let render =
-            |version| renderer.value(Class::Config, &value(text, 5, true), &granted_values(version)).unwrap();
+        let render = |version| {
+            renderer.value(Class::Config, &value(text, 5, true), &granted_values(version)).unwrap()
+        };
         let first = render(1);
         assert_eq!(first.value.content.expose(), b"db.internal {{raw}} plain");
         assert_eq!(first.value.created_at, Timestamp::from_nanos(7_000_000_000));
@@ -254,16 +261,20 @@ mod tests {
             "the hash should be stable across daemons"
         );
         assert_ne!(first.inputs_hash, render(2).inputs_hash);
-        let result =
-            renderer.value(Class::Config, &value("{{config \"password\"}}", 5, true), &granted_values(1));
+        let result = renderer.value(
+            Class::Config,
+            &value("{{config \"password\"}}", 5, true),
+            &granted_values(1),
+        );
         let error = result.err().unwrap().to_string();
         assert_eq!(error, "line 1 of a template: the task has no config with this target");
         let long_template = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
-        let result = renderer.value(Class::Secret, &value(long_template, 5, true), &granted_values(1));
+        let result =
+            renderer.value(Class::Secret, &value(long_template, 5, true), &granted_values(1));
         assert!(matches!(result, Err(RenderError::Long { end: SECRET_BYTES_END, .. })));
         assert_eq!(renderer.env().unwrap()[2], "HOST=one-1");
         let without_facts = Recipient { facts: None, ..recipient.clone() };
-        let without_facts = without_facts.filler(WorkBudget::default());
+        let without_facts = without_facts.renderer(WorkBudget::default());
         assert!(matches!(without_facts.env(), Err(RenderError::Unknown)));
         assert_eq!(without_facts.text("as it is").unwrap(), "as it is");
     }

@@ -49,7 +49,7 @@ pub(super) use watch::watch;
 const DRIVER: &str = "coffer";
 /// The name of a subdirectory of the run directory, which holds the mounts, and of the state
 /// directory, which records the volumes that exist.
-const FOLDER: &str = "volumes";
+const VOLUMES_DIR: &str = "volumes";
 /// How long a volume keeps its files after its service's last local task is gone, in case a
 /// replacement is about to start.
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(15);
@@ -99,13 +99,13 @@ pub(crate) enum VolumeError {
 /// All volumes on this node.
 pub struct Volumes {
     /// The directory that holds the mounts, under the daemon's run directory.
-    folder: PathBuf,
+    mount_dir: PathBuf,
     /// The directory that records which volumes the engine has created. The engine does not create
     /// them again after a reboot.
-    known: PathBuf,
+    registry_dir: PathBuf,
     inner: Mutex<Inner>,
     /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
-    showing: Mutex<()>,
+    mount_lock: Mutex<()>,
     /// Notified when a local task publishes its files, or the managers accept a report.
     published: Notify,
     engine: Engine,
@@ -126,11 +126,11 @@ pub struct Volumes {
 #[derive(Default)]
 struct Inner {
     /// The files of this node's tasks, by service, with the newest task last.
-    read: BTreeMap<String, Vec<Source>>,
+    sources: BTreeMap<String, Vec<Source>>,
     /// The volumes that have been mounted into a container.
     volumes: BTreeMap<String, Volume>,
     /// The services that no longer have a task on this node, and when their last task stopped.
-    alone: BTreeMap<String, Instant>,
+    orphans: BTreeMap<String, Instant>,
     /// Services with tasks assigned to this node. Finished tasks count, because they may be about
     /// to be replaced. `None` until the first assignment arrives.
     assigned: Option<BTreeSet<String>>,
@@ -163,7 +163,7 @@ type AvailabilityCheck = fn(&Inner, &str) -> bool;
 impl Inner {
     /// Returns whether a task of this service has published its files.
     fn has_source(&self, name: &str) -> bool {
-        self.read.contains_key(name)
+        self.sources.contains_key(name)
     }
 
     fn has(&self, name: &str) -> bool {
@@ -177,7 +177,7 @@ impl Inner {
 
     /// Returns the files of a service's newest task.
     fn source(&self, name: &str) -> Option<&Source> {
-        self.read.get(name)?.last()
+        self.sources.get(name)?.last()
     }
 
     /// Returns the versions that a container or systemd unit would get if it started now.
@@ -189,7 +189,7 @@ impl Inner {
 
     /// Fills the volume with the files of its service's newest task.
     fn show(&mut self, name: &str, opens: &OpenLog) -> io::Result<()> {
-        let newest = self.read.get(name).and_then(|tasks| tasks.last());
+        let newest = self.sources.get(name).and_then(|tasks| tasks.last());
         let Some((source, volume)) = newest.zip(self.volumes.get_mut(name)) else { return Ok(()) };
         volume.fill(source, self.observer.as_ref(), opens)?;
         let versions = self.ledger.shown.entry(name.to_owned()).or_default();
@@ -199,8 +199,8 @@ impl Inner {
 
     /// Revokes a volume's secrets, even from processes that have its files open.
     fn revoke(&mut self, name: &str) {
-        self.read.remove(name);
-        self.alone.remove(name);
+        self.sources.remove(name);
+        self.orphans.remove(name);
         let Some(volume) = self.volumes.get_mut(name).filter(|volume| !volume.is_empty) else {
             return;
         };
@@ -223,7 +223,7 @@ impl Volumes {
     /// Takes over the volumes left by the previous daemon. They are available to systemd units
     /// immediately, and to Docker once the driver is running.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
-        let dir = directories.run.join(FOLDER);
+        let dir = directories.run.join(VOLUMES_DIR);
         let ledger_path = directories.run.join(LEDGER);
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the list of secret versions that containers and units use");
@@ -237,12 +237,12 @@ impl Volumes {
             }
         }
         Ok(Self {
-            folder: dir,
-            known: directories.state.join(FOLDER),
+            mount_dir: dir,
+            registry_dir: directories.state.join(VOLUMES_DIR),
             inner: Mutex::new(inner),
-            showing: Mutex::default(),
+            mount_lock: Mutex::default(),
             published: Notify::new(),
-            engine: engine,
+            engine,
             plugin_dir: directories.plugins.to_owned(),
             serving: Mutex::default(),
             changed: Notify::new(),
@@ -255,12 +255,12 @@ impl Volumes {
 
     /// Returns whether `cluster init` or `cluster join` turned the driver on.
     pub fn is_enabled(&self) -> bool {
-        self.known.with_file_name(ENABLED).exists()
+        self.registry_dir.with_file_name(ENABLED).exists()
     }
 
     /// Turns the driver on, now and after restarts.
     pub fn enable(self: &Arc<Self>) -> io::Result<()> {
-        let marker = self.known.with_file_name(ENABLED);
+        let marker = self.registry_dir.with_file_name(ENABLED);
         fs::File::create(&marker)?.sync_all()?;
         marker.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())?;
         self.serve_docker()
@@ -268,7 +268,7 @@ impl Volumes {
 
     /// Disables the driver as of the next daemon start.
     pub fn disable(&self) {
-        fs::remove_file(self.known.with_file_name(ENABLED)).ok();
+        fs::remove_file(self.registry_dir.with_file_name(ENABLED)).ok();
     }
 
     /// Starts recording opens. Must be called before any task publishes files to a volume.
@@ -324,7 +324,7 @@ impl Volumes {
         if inner.refused.contains(&source.task) {
             return;
         }
-        let tasks = inner.read.entry(service.to_owned()).or_default();
+        let tasks = inner.sources.entry(service.to_owned()).or_default();
         match tasks.iter_mut().find(|existing| existing.task == source.task) {
             Some(existing) => *existing = source,
             None => tasks.push(source),
@@ -340,7 +340,7 @@ impl Volumes {
         }
         let Ledger { loads, failures, .. } = &inner.ledger;
         let has_units = loads.values().any(|load| load.name == name) || failures.contains_key(name);
-        if has_units || inner.volumes.contains_key(name) || self.known.join(name).exists() {
+        if has_units || inner.volumes.contains_key(name) || self.registry_dir.join(name).exists() {
             self.changed.notify_one();
         }
     }
@@ -351,10 +351,10 @@ impl Volumes {
         let mut inner = self.inner.lock();
         inner.refused.remove(&task);
         inner.starting.remove(&task);
-        let Some(tasks) = inner.read.get_mut(service) else { return };
+        let Some(tasks) = inner.sources.get_mut(service) else { return };
         tasks.retain(|source| source.task != task);
         if tasks.is_empty() {
-            inner.read.remove(service);
+            inner.sources.remove(service);
         } else {
             self.show(&mut inner, service);
         }
@@ -367,11 +367,13 @@ impl Volumes {
         let Some(source) = inner.source(name) else { return true };
         let current = source.held();
         let service = source.service.object();
-        let is_current = |version: &HeldVersion| version.object != service || current.contains(version);
+        let is_current =
+            |version: &HeldVersion| version.object != service || current.contains(version);
         let mut units = inner.ledger.loads.values().filter(|load| load.name == name);
         let mut containers = inner.ledger.containers.iter().filter(|(key, _)| key.1 == name);
         units.all(|load| load.held.iter().all(is_current))
-            && containers.all(|(_, record)| !record.note.is_empty() && record.held.iter().all(is_current))
+            && containers
+                .all(|(_, record)| !record.note.is_empty() && record.held.iter().all(is_current))
     }
 
     /// Returns the audit record for an opened volume file. If the file cannot be identified,
@@ -412,7 +414,7 @@ impl Volumes {
         let inner = &mut *self.inner.lock();
         let starting = inner.starting.extract_if(.., |_, name| name == service);
         inner.refused.extend(starting.map(|(task, _)| task));
-        let sources = inner.read.remove(service).into_iter().flatten();
+        let sources = inner.sources.remove(service).into_iter().flatten();
         inner.refused.extend(sources.map(|source| source.task));
         inner.revoke(service);
     }
@@ -428,7 +430,7 @@ impl Volumes {
         let mut inner = self.inner.lock();
         let names: BTreeSet<String> = inner.volumes.keys().cloned().collect();
         let is_orphan = |name: &String| !services.contains(name.as_str());
-        let mut orphans = std::mem::take(&mut inner.alone);
+        let mut orphans = std::mem::take(&mut inner.orphans);
         orphans.retain(|name, _| is_orphan(name) && inner.has(name));
         for name in names.into_iter().filter(|name| is_orphan(name) && inner.has(name)) {
             orphans.entry(name).or_insert_with(Instant::now);
@@ -437,7 +439,7 @@ impl Volumes {
             inner.revoke(&orphan.0);
         }
         let next_check = orphans.values().map(|since| *since + ORPHAN_GRACE_PERIOD).min();
-        inner.alone = orphans;
+        inner.orphans = orphans;
         next_check
     }
 
@@ -445,7 +447,8 @@ impl Volumes {
     pub fn clear(&self) {
         let mut inner = self.inner.lock();
         inner.assigned = Some(BTreeSet::new());
-        let names: Vec<String> = inner.volumes.keys().chain(inner.read.keys()).cloned().collect();
+        let names: Vec<String> =
+            inner.volumes.keys().chain(inner.sources.keys()).cloned().collect();
         for name in names {
             inner.revoke(&name);
         }
@@ -467,8 +470,8 @@ impl Volumes {
             return Err(error(name.to_owned()));
         }
         let tree = self.tree_of(name)?;
-        let _guard = self.showing.lock();
-        Ok(mount_points::mount_for_engine(&self.folder, name, &tree, engine_pid)?)
+        let _guard = self.mount_lock.lock();
+        Ok(mount_points::mount_for_engine(&self.mount_dir, name, &tree, engine_pid)?)
     }
 
     /// Waits for a service's files, and returns whether they became available. Waits only briefly
@@ -480,7 +483,7 @@ impl Volumes {
         max_wait: Duration,
     ) -> bool {
         let start = Instant::now();
-        let mut filled = pin!(self.filled(name, is_available));
+        let mut filled = pin!(self.wait_until(name, is_available));
         if timeout_at(start + UNASSIGNED_TIMEOUT, &mut filled).await.is_ok() {
             return true;
         }
@@ -488,7 +491,7 @@ impl Volumes {
         !is_absent && timeout_at(start + max_wait, filled).await.is_ok()
     }
 
-    async fn filled(&self, name: &str, is_available: AvailabilityCheck) {
+    async fn wait_until(&self, name: &str, is_available: AvailabilityCheck) {
         loop {
             let published = self.published.notified();
             if is_available(&self.inner.lock(), name) {
@@ -508,7 +511,7 @@ impl Volumes {
         // The service's last task may have just exited.
         inner.source(name).ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
         let files = RamFiles::publish(&[])?;
-        mount_points::mount_for_daemon(&self.folder, name, files.root())?;
+        mount_points::mount_for_daemon(&self.mount_dir, name, files.root())?;
         let tree = files.tree()?;
         inner.volumes.insert(name.to_owned(), Volume::of(files)?);
         inner.show(name, &self.opens)?;
@@ -518,22 +521,22 @@ impl Volumes {
     /// Handles the engine's request to create a volume.
     fn create(&self, name: &str) -> Result<(), VolumeError> {
         let service = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
-        fs::create_dir_all(&self.known)?;
-        fs::File::create(self.known.join(service.as_str()))?.sync_all()?;
-        Ok(fs::File::open(&self.known)?.sync_all()?)
+        fs::create_dir_all(&self.registry_dir)?;
+        fs::File::create(self.registry_dir.join(service.as_str()))?.sync_all()?;
+        Ok(fs::File::open(&self.registry_dir)?.sync_all()?)
     }
 
     /// Returns the path at which the engine finds the mounted volume.
     fn path(&self, name: &str) -> Result<PathBuf, VolumeError> {
         // The engine asks every driver about volumes whose driver it does not know yet.
         let service = ServiceName::parse(name).ok();
-        let service = service.filter(|name| self.known.join(name.as_str()).exists());
+        let service = service.filter(|name| self.registry_dir.join(name.as_str()).exists());
         let service = service.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
-        Ok(mount_points::engine_path(&self.folder, service.as_str()))
+        Ok(mount_points::engine_path(&self.mount_dir, service.as_str()))
     }
 
     fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(&self.known).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&self.registry_dir).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
@@ -546,14 +549,14 @@ impl Volumes {
     /// Handles the engine's request to remove a volume.
     fn remove(&self, name: &str) -> Result<(), VolumeError> {
         self.path(name)?;
-        fs::remove_file(self.known.join(name))?;
+        fs::remove_file(self.registry_dir.join(name))?;
         // Hold the lock throughout. Removing the last volume also removes the parent mount, which
         // another volume may be about to use.
         let mut inner = self.inner.lock();
         inner.ledger.shown.remove(name);
         if let Some(volume) = inner.volumes.remove(name) {
             volume.files.empty();
-            mount_points::unmount_volume(&self.folder, name);
+            mount_points::unmount_volume(&self.mount_dir, name);
         }
         Ok(())
     }

@@ -115,7 +115,7 @@ impl ValueReader<'_> {
 }
 
 /// Watches a manager's own assignments. The channel closes when Raft shuts down.
-pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
+pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
     let mut views = manager.consensus().views();
     let indexes_of = |state: &State| (state.workload_index(), state.delivery_index());
     let initial_view = views.borrow_and_update().clone();

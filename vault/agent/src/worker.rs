@@ -23,15 +23,15 @@ use coffer_manager::client::certificate::{ANY_MANAGER, certify};
 use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::{CLUSTER, ManagerError};
 use coffer_memory::GuardError;
-use coffer_os::state_dir::HomeError;
+use coffer_os::state_dir::StateDirError;
 use coffer_os::{clock, entropy, simulation};
 use coffer_pki::csr::{CreateCsrError, KeyAndCsr};
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::pem::{PemError, pem_to_der};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::{Credentials, leaf};
+use coffer_storage::dir::{Dir, replace, replace_and_wipe};
 use coffer_storage::disk_key::{self, DiskKey};
-use coffer_storage::folder::{Folder, replace, replace_and_wipe};
 use coffer_storage::home::{self, Home};
 use coffer_storage::node::{self, Membership};
 use coffer_storage::worker::Peer;
@@ -76,12 +76,12 @@ pub enum WorkerError {
 
 /// A worker's persistent state.
 pub struct WorkerFiles {
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
     pub disk_key: DiskKey,
     pub membership: Membership,
     pub credentials: Credentials,
-    pub known: WorkerAddresses,
-    pub remembered: TrustedManagers,
+    pub addresses: WorkerAddresses,
+    pub trusted: TrustedManagers,
 }
 
 /// The status of a worker's session with the managers.
@@ -95,12 +95,12 @@ pub struct SessionStatus {
 /// This node in its worker role.
 pub struct Worker {
     membership: Membership,
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     disk_key: DiskKey,
     tls: Tls,
-    known: Mutex<WorkerAddresses>,
+    addresses: Mutex<WorkerAddresses>,
     /// The trusted managers and their keys.
-    remembered: Mutex<TrustedManagers>,
+    trusted: Mutex<TrustedManagers>,
     /// Serializes refreshes of the manager list, so that a slow one cannot undo a newer one.
     refreshing: tokio::sync::Mutex<()>,
     /// The addresses from `--manager-addr`. A server at one of them must still prove that it holds
@@ -109,7 +109,7 @@ pub struct Worker {
     /// The manager list from the latest session. It comes from a single manager and is not trusted,
     /// so a change only prompts this worker to query all managers.
     announced: watch::Sender<Vec<Peer>>,
-    seen: watch::Sender<SessionStatus>,
+    session_status: watch::Sender<SessionStatus>,
     assigned: WorkerAssignments,
     /// Notified to request a certificate renewal.
     wants_renewal: Notify,
@@ -124,7 +124,7 @@ impl WorkerFiles {
     /// Writes all files. The file that is written last marks the directory as belonging to a
     /// worker.
     pub fn write(&self) -> io::Result<()> {
-        let dir = self.folder.as_ref();
+        let dir = self.dir.as_ref();
         let key = self.disk_key.expose();
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
         replace(dir, disk_key::NAME, &file)?;
@@ -132,9 +132,9 @@ impl WorkerFiles {
         replace(dir, identity::NAME, &identity_file)?;
         replace(dir, node::NAME, &self.membership.to_file(key, entropy::random()))?;
         let context = self.membership.context();
-        let file = managers::to_file(&self.remembered, key, &context, entropy::random());
+        let file = managers::to_file(&self.trusted, key, &context, entropy::random());
         replace(dir, managers::NAME, &file)?;
-        let addresses_file = self.known.to_file(key, &context, entropy::random());
+        let addresses_file = self.addresses.to_file(key, &context, entropy::random());
         replace(dir, known_file::NAME, &addresses_file)
     }
 
@@ -144,7 +144,7 @@ impl WorkerFiles {
         let dir = home.existing(CLUSTER).map_err(io_error(CLUSTER))?;
         let read = |name| {
             home.read_closed(&path.join(name)).map_err(|error| match error {
-                HomeError::Io { source, .. } => io_error(name)(source),
+                StateDirError::Io { source, .. } => io_error(name)(source),
                 error => error.into(),
             })
         };
@@ -155,25 +155,25 @@ impl WorkerFiles {
         let context = membership.context();
         let addresses = WorkerAddresses::parse(disk_key.expose(), &context, &addresses_file)?;
         let trusted = managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?;
-        Ok(Self { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted })
+        Ok(Self { dir, disk_key, membership, credentials, addresses, trusted })
     }
 }
 
 impl Worker {
     /// Creates a worker from its persistent state.
     pub fn of(files: WorkerFiles) -> Result<Self, TlsError> {
-        let WorkerFiles { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted } = files;
+        let WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted } = files;
         Ok(Self {
             membership,
-            folder: dir,
+            dir,
             disk_key,
             tls: Tls::new(&credentials)?,
-            known: Mutex::new(addresses),
-            remembered: Mutex::new(trusted),
+            addresses: Mutex::new(addresses),
+            trusted: Mutex::new(trusted),
             refreshing: tokio::sync::Mutex::new(()),
             hints: Vec::new(),
             announced: watch::Sender::new(Vec::new()),
-            seen: watch::Sender::new(SessionStatus::default()),
+            session_status: watch::Sender::new(SessionStatus::default()),
             assigned: WorkerAssignments::default(),
             wants_renewal: Notify::new(),
             renewed: watch::Sender::new(0),
@@ -207,8 +207,8 @@ impl Worker {
     }
 
     /// Returns the directory that holds this worker's files.
-    pub fn folder(&self) -> &dyn Folder {
-        self.folder.as_ref()
+    pub fn dir(&self) -> &dyn Dir {
+        self.dir.as_ref()
     }
 
     /// Returns this worker's assignments.
@@ -217,8 +217,8 @@ impl Worker {
     }
 
     /// Returns the status of the session with the managers.
-    pub fn seen(&self) -> SessionStatus {
-        self.seen.borrow().clone()
+    pub fn session_status(&self) -> SessionStatus {
+        self.session_status.borrow().clone()
     }
 
     /// Asks the leader to perform a linearizable read, and returns whether it succeeded in time.
@@ -234,14 +234,14 @@ impl Worker {
 
     /// Waits until the worker has a session.
     pub async fn in_session(&self) {
-        let mut receiver = self.seen.subscribe();
+        let mut receiver = self.session_status.subscribe();
         // This cannot fail, because the worker owns the sender.
         receiver.wait_for(|status| status.through.is_some()).await.ok();
     }
 
     /// Returns this worker's own address and the managers' addresses.
-    pub fn known(&self) -> WorkerAddresses {
-        self.known.lock().clone()
+    pub fn addresses(&self) -> WorkerAddresses {
+        self.addresses.lock().clone()
     }
 
     /// Returns the identity claimed by this worker's certificate.
@@ -253,26 +253,26 @@ impl Worker {
     /// Reads this worker's credentials from its identity file.
     pub fn credentials(&self) -> Result<Credentials, ManagerError> {
         let io_error = |source| ManagerError::Io { file: identity::NAME, source };
-        let file = Zeroizing::new(self.folder.read(identity::NAME).map_err(io_error)?);
+        let file = Zeroizing::new(self.dir.read(identity::NAME).map_err(io_error)?);
         Ok(identity::parse(self.disk_key.expose(), &file)?)
     }
 
     /// Returns the managers that this worker trusts, with their keys.
-    fn remembered(&self) -> TrustedManagers {
-        self.remembered.lock().clone()
+    fn trusted_managers(&self) -> TrustedManagers {
+        self.trusted.lock().clone()
     }
 
     /// Returns a TLS client configuration that accepts only known managers. A valid certificate is
     /// not enough.
     pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let trusted = self.remembered();
+        let trusted = self.trusted_managers();
         let keys = trusted.managers.iter().flat_map(|manager| &manager.keys);
-        self.tls.client_of(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
+        self.tls.pinned_client(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
     }
 
     /// Opens a connection that the session's manager serves itself, even if it is a follower.
     pub(crate) async fn dial_directly(&self) -> Result<Channel, Status> {
-        let peer = self.seen().through;
+        let peer = self.session_status().through;
         let peer =
             peer.ok_or_else(|| Status::unavailable("this node has no session with a manager"))?;
         let channel = session::dial_with_key_refresh(self, &peer.addr, ANY_MANAGER).await;
@@ -285,26 +285,26 @@ impl Worker {
             let reachable = managers.iter().filter(|peer| !peer.addr.is_empty());
             reachable.map(|peer| (peer.node_id.clone(), peer.addr.clone())).collect()
         };
-        endpoints(managers) == endpoints(&self.known().managers)
+        endpoints(managers) == endpoints(&self.addresses().managers)
     }
 
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
     /// list on its own.
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
         let _guard = self.refreshing.lock().await;
-        let before = self.remembered();
-        let known_peers = self.known().managers;
+        let before = self.trusted_managers();
+        let known_peers = self.addresses().managers;
         let addrs = before
-            .known()
+            .candidates()
             .into_iter()
             .map(|manager| manager.addr)
             .chain(known_peers.into_iter().map(|peer| peer.addr))
             .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
         let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
-        let responses = poller.ask_known(&before.known(), addrs).await;
+        let responses = poller.ask_known(&before.candidates(), addrs).await;
         let after = before.clone().after(&responses);
-        let is_unchanged = after == before && self.known().managers == peers(&after.managers);
+        let is_unchanged = after == before && self.addresses().managers == peers(&after.managers);
         if responses.is_empty() || is_unchanged {
             return Ok(());
         }
@@ -317,19 +317,19 @@ impl Worker {
         let key = self.disk_key.expose();
         let context = self.membership.context();
         let file = managers::to_file(&trusted, key, &context, entropy::random());
-        replace(self.folder.as_ref(), managers::NAME, &file)?;
-        let mut addresses = self.known.lock();
+        replace(self.dir.as_ref(), managers::NAME, &file)?;
+        let mut addresses = self.addresses.lock();
         if !trusted.managers.is_empty() {
             addresses.managers = peers(&trusted.managers);
         }
         let file = addresses.to_file(key, &context, entropy::random());
-        *self.remembered.lock() = trusted;
-        replace(self.folder.as_ref(), known_file::NAME, &file)
+        *self.trusted.lock() = trusted;
+        replace(self.dir.as_ref(), known_file::NAME, &file)
     }
 
     /// Returns the managers in random order, to spread workers across them.
     fn managers(&self) -> Vec<Peer> {
-        let mut managers = self.known().managers;
+        let mut managers = self.addresses().managers;
         let mut shuffled: Vec<(u64, Peer)> =
             managers.drain(..).map(|peer| (u64::from_le_bytes(entropy::random()), peer)).collect();
         shuffled.sort_by_key(|(rank, _)| *rank);
@@ -361,10 +361,10 @@ impl Worker {
         // Fail before overwriting the old credentials if the certificate does not match the key.
         Tls::new(credentials)?;
         let in_use = self.credentials().map_err(io::Error::other)?;
-        rollovers::append(self.folder(), self.membership, &in_use.key, &credentials.key)?;
+        rollovers::append(self.dir(), self.membership, &in_use.key, &credentials.key)?;
         let file = identity::to_file(credentials, self.disk_key.expose(), entropy::random());
-        replace_and_wipe(self.folder.as_ref(), identity::NAME, &file)?;
-        Ok(self.tls.exchange(credentials)?)
+        replace_and_wipe(self.dir.as_ref(), identity::NAME, &file)?;
+        Ok(self.tls.replace_credentials(credentials)?)
     }
 
     /// Generates a key and obtains a certificate for the role in the node's record. If saving them
@@ -406,7 +406,10 @@ impl Worker {
 
 /// Returns the managers' IDs and addresses.
 pub fn peers(managers: &[ListedManager]) -> Vec<Peer> {
-    let to_peer = |manager: &ListedManager| Peer { node_id: manager.id.to_string(), addr: manager.addr.clone() };
+    let to_peer = |manager: &ListedManager| Peer {
+        node_id: manager.id.to_string(),
+        addr: manager.addr.clone(),
+    };
     managers.iter().map(to_peer).collect()
 }
 
@@ -440,14 +443,17 @@ pub async fn keep_certificate(worker: &Worker) {
     let seconds_left = || {
         let Ok(claim) = worker.claim() else { return 0 };
         // If the managers accept the certificate, it is valid, and this node's clock is behind.
-        let earliest_secs = if worker.seen().through.is_some() { claim.not_before_secs } else { 0 };
+        let earliest_secs =
+            if worker.session_status().through.is_some() { claim.not_before_secs } else { 0 };
         let now_secs = clock::now().secs().max(earliest_secs);
         coffer_pki::renewal::due(&claim, jitter, now_secs).saturating_sub(now_secs)
     };
     loop {
         let remaining = Duration::from_secs(seconds_left());
         let request = worker.wants_renewal.notified();
-        if !remaining.is_zero() && timeout(remaining.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err() {
+        if !remaining.is_zero()
+            && timeout(remaining.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err()
+        {
             continue;
         }
         if let Err(error) = worker.renew().await {

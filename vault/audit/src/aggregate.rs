@@ -64,8 +64,11 @@ impl Aggregator {
         let is_separate = caller.counted.contains_key(&kind)
             || caller.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
-        let kind =
-            if is_separate { kind } else { (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0)) };
+        let kind = if is_separate {
+            kind
+        } else {
+            (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0))
+        };
         let index = record.index;
         let address = record.actor.address;
         let counted = caller.counted.entry(kind).or_insert_with(|| {
@@ -126,11 +129,20 @@ mod tests {
             calls.filter_map(|call| aggregator.admit(0, key, call)).count()
         };
         assert_eq!(count_admitted(Some(LimitKey::User(1000))), SINGLE_MAX);
-        assert_eq!(count_admitted(Some(LimitKey::User(1001))), SINGLE_MAX, "each caller has its own limit");
-        assert_eq!(count_admitted(None), 10_000, "root and replicated changes are never aggregated");
+        assert_eq!(
+            count_admitted(Some(LimitKey::User(1001))),
+            SINGLE_MAX,
+            "each caller has its own limit"
+        );
+        assert_eq!(
+            count_admitted(None),
+            10_000,
+            "root and replicated changes are never aggregated"
+        );
         let counted = aggregator.take(0, false);
         assert_eq!(counted.len(), 2 * (KINDS_MAX + 1));
-        let times: usize = counted.iter().map(|record| usize::try_from(record.times).unwrap()).sum();
+        let times: usize =
+            counted.iter().map(|record| usize::try_from(record.times).unwrap()).sum();
         assert_eq!(times, 2 * (10_000 - SINGLE_MAX));
         assert!(aggregator.is_empty() && counted.iter().all(|record| record.actor.pid == 0));
     }

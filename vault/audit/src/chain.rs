@@ -11,7 +11,7 @@ use std::sync::{Arc, mpsc};
 use coffer_core::audit::{self, Head, Report};
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
-use coffer_storage::folder::Folder;
+use coffer_storage::dir::Dir;
 use coffer_storage::log::{
     self, Fault, LogError, LogKey, LogReader, LogWriter, Position, Record as Stored, Renewal,
     Submission, WriterHooks,
@@ -40,7 +40,7 @@ const PAGE_BYTES: usize = 64 << 10;
 pub struct Chain {
     index: Mutex<Index>,
     reader: LogReader,
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     key: LogKey,
     pub(super) renewal: Renewal,
 }
@@ -90,7 +90,8 @@ impl Index {
     /// shown.
     fn add(&mut self, number: u64, record: Option<&Record>) {
         let timestamp = record.map(|record| record.at);
-        let timestamp = timestamp.or_else(|| Some(self.summaries.back()?.latest)).unwrap_or_default();
+        let timestamp =
+            timestamp.or_else(|| Some(self.summaries.back()?.latest)).unwrap_or_default();
         if !self.summaries.back().is_some_and(|summary| summary.has_room(timestamp)) {
             self.summaries.push_back(Summary::new(number, timestamp));
         }
@@ -132,7 +133,7 @@ impl Chain {
         let entropy = Box::new(entropy::random::<32>);
         let fault = Box::new(move |error| fault(&error));
         let mut index = Index::default();
-        let dir = Arc::clone(&location.folder);
+        let dir = Arc::clone(&location.dir);
         // Process one record at a time, because a full audit log is larger than everything else
         // read at startup.
         let mut visit = |position, bytes: &[u8]| {
@@ -151,7 +152,7 @@ impl Chain {
         index.drop_up_to(recovered.purged.map_or(0, number_at));
         let reader = log.reader();
         let renewal = log.renewal();
-        let chain = Arc::new(Self { index: Mutex::new(index), reader, folder: dir, key, renewal });
+        let chain = Arc::new(Self { index: Mutex::new(index), reader, dir, key, renewal });
         Ok(Writer { chain, log })
     }
 
@@ -215,7 +216,8 @@ impl Chain {
                 page.pass(span, number);
                 let record = Record::decode(number, &bytes);
                 let record = record.filter(|record| matcher.matches(record.at, record.terms()));
-                remaining_bytes = remaining_bytes.saturating_sub(record.as_ref().map_or(0, |_| bytes.len()));
+                remaining_bytes =
+                    remaining_bytes.saturating_sub(record.as_ref().map_or(0, |_| bytes.len()));
                 page.records.extend(record);
             }
         }
@@ -246,7 +248,8 @@ impl Chain {
             let Links { head, broken_at } = index.links;
             drop(index);
             let is_kept = |number| (first..=head.number).contains(&number);
-            let read_entry = |number| is_kept(number).then(|| self.read(number..=number)).transpose();
+            let read_entry =
+                |number| is_kept(number).then(|| self.read(number..=number)).transpose();
             let oldest = read_entry(first)?.unwrap_or_default();
             let entries = read_entry(earlier)?.unwrap_or_default();
             if self.index.lock().dropped >= first {
@@ -288,7 +291,7 @@ impl Chain {
         should_continue: &dyn Fn() -> bool,
     ) -> Result<(), LogError> {
         let mut visit = |position, bytes: &[u8]| visit(number_at(position), bytes);
-        log::read_all(self.folder.as_ref(), &self.key, &mut visit, should_continue).map(drop)
+        log::read_all(self.dir.as_ref(), &self.key, &mut visit, should_continue).map(drop)
     }
 }
 

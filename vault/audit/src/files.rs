@@ -18,7 +18,7 @@ const FILES_AWAITED_MAX: usize = 48;
 
 /// Everything needed to open the logs. The changes log is in the top-level directory.
 pub(super) struct AuditDirectory {
-    pub place: LogLocation,
+    pub location: LogLocation,
     pub key: LogKey,
     pub fault: fn(&Fault),
     pub pulses: [Pulse; 3],
@@ -45,26 +45,30 @@ pub(super) fn failed(call: &'static str) -> impl Fn(io::Error) -> LogError {
 
 impl AuditDirectory {
     fn names(&self) -> Result<Vec<String>, LogError> {
-        self.place.folder.names().map_err(failed("listing"))
+        self.location.dir.names().map_err(failed("listing"))
     }
 
     pub(super) fn is_large(&self) -> Result<bool, LogError> {
         let names = self.names()?;
         let mut files = names.len();
         for dir_name in names.iter().filter_map(|name| name.strip_suffix(".mark")) {
-            let names = self.place.folder.folder(dir_name).and_then(|dir| dir.names());
+            let names = self.location.dir.subdir(dir_name).and_then(|dir| dir.names());
             files += names.map_err(failed("listing"))?.len();
         }
         Ok(files > FILES_AWAITED_MAX)
     }
 
     /// Opens a log, passing each of its records to `on_record`.
-    pub(super) fn open(&self, log: Log, on_record: &mut dyn FnMut(&Record)) -> Result<Writer, LogError> {
+    pub(super) fn open(
+        &self,
+        log: Log,
+        on_record: &mut dyn FnMut(&Record),
+    ) -> Result<Writer, LogError> {
         if log != Log::Changes {
-            return self.open_folder(log, log.name(), on_record);
+            return self.open_subdir(log, log.name(), on_record);
         }
         let pulse = log.of(&self.pulses).clone();
-        Chain::open(self.place.clone(), self.key.clone(), self.fault, pulse, on_record)
+        Chain::open(self.location.clone(), self.key.clone(), self.fault, pulse, on_record)
     }
 
     pub(super) fn has_rescued(&self, log: Log) -> Result<bool, LogError> {
@@ -76,21 +80,18 @@ impl AuditDirectory {
         log: Log,
         on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
-        self.open_folder(log, log.rescued_name(), on_record)
+        self.open_subdir(log, log.rescued_name(), on_record)
     }
 
-    fn open_folder(
+    fn open_subdir(
         &self,
         log: Log,
         name: &str,
         on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
-        let mark =
-            MarkFile { folder: Arc::clone(&self.place.folder), name: format!("{name}.mark") };
-        let location = LogLocation {
-            folder: self.place.folder.folder(name).map_err(failed("opening"))?,
-            mark,
-        };
+        let mark = MarkFile { dir: Arc::clone(&self.location.dir), name: format!("{name}.mark") };
+        let location =
+            LogLocation { dir: self.location.dir.subdir(name).map_err(failed("opening"))?, mark };
         let context = [&self.key.context, name.as_bytes()].concat();
         let key = LogKey { context, ..self.key.clone() };
         let pulse = log.of(&self.pulses).clone();

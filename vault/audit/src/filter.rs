@@ -142,7 +142,8 @@ impl Record {
             (actor.call != 0 || self.has_no_caller()).then_some(Term::Call(actor.call)),
             (self.outcome != 0).then_some(Term::Refused),
         ];
-        let removed = self.removed.iter().flat_map(|object| [object.id.as_str(), object.name.as_str()]);
+        let removed =
+            self.removed.iter().flat_map(|object| [object.id.as_str(), object.name.as_str()]);
         let removed = removed.flat_map(|text| [false, true].map(|flag| Term::Removed(text, flag)));
         let objects = self.touched.iter().copied().map(Term::Object);
         objects.chain(call_terms.into_iter().flatten()).chain(removed)

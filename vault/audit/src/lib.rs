@@ -99,7 +99,7 @@ pub struct AuditContext {
 pub struct Audit(Option<Arc<Shared>>);
 
 struct Shared {
-    waiting: Arc<RecordQueue>,
+    queue: Arc<RecordQueue>,
     thread: Option<JoinHandle<()>>,
     opened: Arc<FilesCell>,
     /// The liveness monitors of the three log writers. Monitoring starts before the writers exist.
@@ -110,7 +110,7 @@ struct Shared {
 impl Drop for Shared {
     /// Writes the queued records before closing the files.
     fn drop(&mut self) {
-        self.waiting.end();
+        self.queue.end();
         if let Some(thread) = self.thread.take() {
             // If the thread panicked, the panic has already been reported.
             thread.join().ok();
@@ -137,7 +137,8 @@ impl Audit {
             // The writer needs a real thread, and the simulation does not test auditing.
             return Ok(Self::none());
         }
-        let directory = AuditDirectory { place: location, key: key.clone(), fault, pulses: Default::default() };
+        let directory =
+            AuditDirectory { location, key: key.clone(), fault, pulses: Default::default() };
         let is_large = directory.is_large()?;
         Self::start(directory, settings, is_large.then_some(|| ()))
     }
@@ -168,14 +169,14 @@ impl Audit {
             builder.spawn(move || writer_loop.run())
         };
         let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
-        Ok(Self(Some(Arc::new(Shared { waiting: queue, thread, opened: files_cell, pulses, keep_secs }))))
+        Ok(Self(Some(Arc::new(Shared { queue, thread, opened: files_cell, pulses, keep_secs }))))
     }
 
     /// Sets the time against which the age of records is measured. The local clock is never used
     /// for this, so no record expires before the first call.
     pub fn set_trusted_time(&self, now: Timestamp) {
         if let Some(shared) = &self.0 {
-            shared.waiting.trusted_secs.store(now.secs(), Ordering::Relaxed);
+            shared.queue.trusted_secs.store(now.secs(), Ordering::Relaxed);
         }
     }
 
@@ -187,14 +188,14 @@ impl Audit {
     /// Returns the status of each sink.
     pub fn sinks(&self) -> Vec<SinkFacts> {
         let Some(files) = self.files() else { return Vec::new() };
-        files.sinks.all.iter().map(|sink| sink.facts(&files.chains)).collect()
+        files.sinks.progress.iter().map(|sink| sink.facts(&files.chains)).collect()
     }
 
     /// Sends a checkpoint to every sink. A lagging sink writes only the newest one.
     pub fn send_checkpoint(&self, checkpoint: &str) {
         self.files()
             .iter()
-            .flat_map(|files| &files.sinks.all)
+            .flat_map(|files| &files.sinks.progress)
             .for_each(|sink| sink.set_checkpoint(checkpoint));
     }
 
@@ -236,7 +237,8 @@ impl Audit {
     /// skipped.
     pub fn record_applied(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
-        let key_for = |record: &Record| (record.outcome != 0).then(|| limit_key_for(record)).flatten();
+        let key_for =
+            |record: &Record| (record.outcome != 0).then(|| limit_key_for(record)).flatten();
         let records = records.into_iter().flat_map(Record::split);
         shared.push(records.map(|record| RecordedCall { key: key_for(&record), record }));
     }
@@ -252,7 +254,7 @@ impl Audit {
     }
 
     /// Records a call that did not go through the Raft log.
-    pub fn called(&self, call: RecordedCall) {
+    pub fn record_call(&self, call: RecordedCall) {
         if let Some(shared) = &self.0 {
             shared.push([call]);
         }
@@ -261,7 +263,7 @@ impl Audit {
     /// Starts counting the repeats of a read that has been committed to the Raft log.
     pub fn allow_repeats(&self, key: ReadKey, allowance: Option<ReadAllowance>) {
         if let Some(shared) = &self.0 {
-            shared.waiting.allow_repeats(key, allowance);
+            shared.queue.allow_repeats(key, allowance);
         }
     }
 
@@ -273,18 +275,18 @@ impl Audit {
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
     ) -> bool {
-        self.0.as_ref().is_some_and(|shared| shared.waiting.count_repeat(key, actor, attribute))
+        self.0.as_ref().is_some_and(|shared| shared.queue.count_repeat(key, actor, attribute))
     }
 
     /// Waits until everything recorded so far is on disk, except some counts of repeated reads.
     pub fn flush(&self) -> io::Result<()> {
-        self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(true))
+        self.0.as_ref().map_or(Ok(()), |shared| shared.queue.flush(true))
     }
 
     /// Writes the queued records to disk, so that a reader can see them. Records held back by the
     /// rate limit are not written, so a caller cannot bypass the limit by reading the log.
     pub fn sync(&self) -> io::Result<()> {
-        self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(false))
+        self.0.as_ref().map_or(Ok(()), |shared| shared.queue.flush(false))
     }
 
     /// Returns the issued certificates found in the retained records, by number. Stops early if
@@ -296,7 +298,8 @@ impl Audit {
         let mut issued = BTreeMap::new();
         let Some(chain) = self.chain(Log::Changes) else { return Ok(issued) };
         let mut visit = |number, bytes: &[u8]| {
-            let certificates = Record::decode(number, bytes).into_iter().flat_map(|record| record.issued);
+            let certificates =
+                Record::decode(number, bytes).into_iter().flat_map(|record| record.issued);
             issued.extend(certificates.map(|certificate| (certificate.number, certificate)));
         };
         chain.read_all(&mut visit, should_continue)?;
@@ -307,7 +310,7 @@ impl Audit {
 impl Shared {
     /// Queues records. If the queue is full, this blocks rather than dropping any.
     fn push(&self, calls: impl IntoIterator<Item = RecordedCall>) {
-        if self.waiting.push(calls).is_err() {
+        if self.queue.push(calls).is_err() {
             fail_stop::after_audit_ended();
         }
     }

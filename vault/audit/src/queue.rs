@@ -41,7 +41,7 @@ pub(super) struct RecordQueue {
     /// Wakes the writer thread when there is work.
     work: Condvar,
     /// Wakes callers when the queue has room or is closed.
-    room: Condvar,
+    has_space: Condvar,
 }
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl RecordQueue {
         calls: impl IntoIterator<Item = RecordedCall>,
     ) -> Result<(), QueueClosed> {
         let mut pending = self.pending.lock();
-        self.room.wait_while(&mut pending, |state| {
+        self.has_space.wait_while(&mut pending, |state| {
             state.records.len() + state.early.len() >= QUEUE_MAX && !state.has_ended
         });
         if pending.has_ended {
@@ -123,16 +123,17 @@ impl RecordQueue {
         for call in std::mem::take(&mut pending.early) {
             pending.take(now_secs, call);
         }
-        self.room.notify_all();
+        self.has_space.notify_all();
     }
 
     /// Waits for work, gives a batch time to accumulate, and returns it.
     pub(super) fn next_round(&self, idle_max: Duration) -> (Vec<Record>, Vec<Flush>, bool) {
-        let Self { pending, work, room: has_space, trusted_secs: _ } = self;
+        let Self { pending, work, has_space, trusted_secs: _ } = self;
         let mut pending = pending.lock();
         work.wait_while_for(&mut pending, |state| state.is_idle(), idle_max);
         work.wait_while_for(&mut pending, |state| !state.is_urgent(), FLUSH_INTERVAL);
-        let force = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
+        let force =
+            pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
         // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
         // each reallocation.
         let buffer = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
@@ -155,7 +156,7 @@ impl RecordQueue {
         let mut pending = self.pending.lock();
         pending.has_ended = true;
         pending.flushes.clear();
-        self.room.notify_all();
+        self.has_space.notify_all();
     }
 
     /// Asks the writer thread to drain the queue and exit.
@@ -167,7 +168,7 @@ impl RecordQueue {
 
 impl QueueState {
     fn take(&mut self, now_secs: u64, RecordedCall { record, key }: RecordedCall) {
-        let record = record.cut();
+        let record = record.truncate();
         let Some(exported) = &self.exported else {
             return self.early.push(RecordedCall { record, key });
         };

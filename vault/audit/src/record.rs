@@ -187,7 +187,8 @@ impl Record {
         let touched = std::mem::take(&mut self.touched);
         let versions = std::mem::take(&mut self.versions);
         let mut versions = versions.chunks(chunk_size);
-        let mut removed: BTreeMap<_, _> = self.removed.drain(..).map(|object| (object.id, object)).collect();
+        let mut removed: BTreeMap<_, _> =
+            self.removed.drain(..).map(|object| (object.id, object)).collect();
         let to_record = |ids: &[ObjectId]| {
             let versions = versions.next().unwrap_or_default().to_vec();
             let removed = ids.iter().filter_map(|id| removed.remove(id)).collect();
@@ -198,7 +199,7 @@ impl Record {
 
     /// Truncates the object lists to the per-record limit, which is much lower for a rejected
     /// change.
-    pub(super) fn cut(mut self) -> Self {
+    pub(super) fn truncate(mut self) -> Self {
         let is_refused = self.index != 0 && self.outcome != 0;
         self.touched.truncate(if is_refused { REFUSED_OBJECTS_MAX } else { OBJECTS_MAX });
         self.touched.shrink_to_fit();
@@ -244,7 +245,9 @@ impl Record {
         put_text(&mut bytes, self.actor.note.as_str());
         put_count(&mut bytes, self.removed.len());
         for RemovedObject { kind, id, name } in &self.removed {
-            bytes.extend((0..).zip(KINDS).find(|(_, candidate)| candidate == kind).map(|(index, _)| index));
+            bytes.extend(
+                (0..).zip(KINDS).find(|(_, candidate)| candidate == kind).map(|(index, _)| index),
+            );
             bytes.extend_from_slice(id.as_bytes());
             put_text(&mut bytes, name);
         }
@@ -404,7 +407,7 @@ mod tests {
             },
             attribution,
             removed: KINDS
-                .map(|kind| RemovedObject { kind, id: ObjectId::LEAST, name: "db".into() })
+                .map(|kind| RemovedObject { kind, id: ObjectId::MIN, name: "db".into() })
                 .into(),
             ..with_issued
         };

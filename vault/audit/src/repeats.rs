@@ -42,7 +42,10 @@ pub struct ReadKey {
 
 impl ReadKey {
     pub fn new(actor: &Actor, identity: Option<ObjectId>, versions: Vec<(ObjectId, u32)>) -> Self {
-        let client = actor.client.as_ref().map(|client| (client.name().to_owned(), client.serial().to_vec()));
+        let client = actor
+            .client
+            .as_ref()
+            .map(|client| (client.name().to_owned(), client.serial().to_vec()));
         let login_user = actor.login_user.clone();
         Self { versions, call: actor.call, identity, uid: actor.uid, login_user, client }
     }
@@ -107,7 +110,8 @@ impl Repeats {
         let caller = allowance.map(|allowance| allowance.caller);
         let added = key.versions.len();
         let caller_total = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
-        if added > 0 && caller_total <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX {
+        if added > 0 && caller_total <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX
+        {
             self.versions += added;
             self.versions_by_caller.insert(caller, caller_total);
             let window = Window { caller, opened_at_secs: now_secs, length_secs, counted: None };
@@ -124,7 +128,8 @@ impl Repeats {
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
     ) -> bool {
-        let Some(window) = self.windows.get_mut(key).filter(|window| window.is_open(now.secs())) else {
+        let Some(window) = self.windows.get_mut(key).filter(|window| window.is_open(now.secs()))
+        else {
             return false;
         };
         let counted = window.counted.get_or_insert_with(|| {
@@ -150,7 +155,9 @@ impl Repeats {
         if std::mem::replace(&mut self.swept_at_secs, now_secs) == now_secs && !force {
             return records;
         }
-        for (key, window) in self.windows.extract_if(.., |_, window| force || !window.is_open(now_secs)) {
+        for (key, window) in
+            self.windows.extract_if(.., |_, window| force || !window.is_open(now_secs))
+        {
             self.versions -= key.versions.len();
             self.versions_by_caller
                 .entry(window.caller)
@@ -187,7 +194,7 @@ mod tests {
     use super::*;
 
     fn key(versions: usize) -> ReadKey {
-        ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, 1); versions])
+        ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::MIN, 1); versions])
     }
 
     fn count(repeats: &mut Repeats, key: &ReadKey, secs: u64) -> bool {
@@ -255,12 +262,12 @@ mod tests {
         let mut bucket = TokenBucket::new(READS, 0);
         let rounds = (0..4 * LONG_WINDOW_SECS).step_by(300);
         for (secs, number) in rounds.flat_map(|secs| (0..3_000).map(move |number| (secs, number))) {
-            let key = ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, number)]);
+            let key = ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::MIN, number)]);
             if !count(&mut repeats, &key, secs) {
                 assert!(bucket.has_tokens(secs), "at {secs}");
                 bucket.take(1);
                 let caller = LimitKey::User(1);
-                let left = bucket.left(secs);
+                let left = bucket.available(secs);
                 repeats.open(key, Some(ReadAllowance { caller, left }), secs);
             }
         }

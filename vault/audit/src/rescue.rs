@@ -29,7 +29,7 @@ const RECORDS_AT_ONCE: u64 = 1_024;
 /// The second log that preserves records dropped from a full log, with each caller's usage of it.
 pub(super) struct Rescue {
     pub writer: Writer,
-    room: u64,
+    capacity: u64,
     used: BTreeMap<Caller, Usage>,
     /// The newest rescued record at startup. After a crash, its original may still be in the main
     /// log.
@@ -85,7 +85,7 @@ fn caller_of(record: &Record) -> Caller {
 }
 
 /// Reads records in chunks, so that a long range uses little memory.
-fn in_parts(
+fn in_chunks(
     chain: &Chain,
     numbers: RangeInclusive<u64>,
 ) -> impl Iterator<Item = io::Result<Vec<Record>>> {
@@ -96,24 +96,33 @@ fn in_parts(
 }
 
 impl Rescue {
-    pub(super) fn open(audit_dir: &AuditDirectory, log: Log, max_bytes: u64) -> Result<Self, LogError> {
+    pub(super) fn open(
+        audit_dir: &AuditDirectory,
+        log: Log,
+        max_bytes: u64,
+    ) -> Result<Self, LogError> {
         let writer = audit_dir.open_rescued(log, &mut |_| {})?;
         let mut used = BTreeMap::<_, Usage>::new();
         let mut newest = None;
         // Count in a separate pass, because opening the log also visits dropped records.
-        for chunk in in_parts(&writer.chain, writer.chain.numbers()) {
+        for chunk in in_chunks(&writer.chain, writer.chain.numbers()) {
             for record in chunk.map_err(super::files::failed("reading"))? {
                 used.entry(caller_of(&record)).or_default().add(&record);
                 newest = Some(record);
             }
         }
-        Ok(Self { writer, room: (max_bytes / CAPACITY_DIVISOR).max(CAPACITY_MIN), used, newest })
+        Ok(Self {
+            writer,
+            capacity: (max_bytes / CAPACITY_DIVISOR).max(CAPACITY_MIN),
+            used,
+            newest,
+        })
     }
 
     /// Copies the records whose callers have not used up their share.
     pub(super) fn save(&mut self, from: &Chain, numbers: RangeInclusive<u64>) -> io::Result<()> {
         let first = self.first_unsaved(from, numbers.clone())?;
-        for chunk in in_parts(from, first..=*numbers.end()) {
+        for chunk in in_chunks(from, first..=*numbers.end()) {
             let mut records = chunk?;
             // Skip the notices about dropped records. A flood produces many of them, and the number
             // of the log's first record already shows what was dropped.
@@ -132,7 +141,7 @@ impl Rescue {
     /// Charges a record to its caller. Returns false if the caller's share is used up.
     fn charge(&mut self, record: &Record) -> bool {
         let usage = self.used.entry(caller_of(record)).or_default();
-        let has_capacity = usage.bytes < self.room / CALLER_SHARE;
+        let has_capacity = usage.bytes < self.capacity / CALLER_SHARE;
         if has_capacity {
             usage.add(record);
         }
@@ -141,8 +150,9 @@ impl Rescue {
 
     fn first_unsaved(&mut self, from: &Chain, numbers: RangeInclusive<u64>) -> io::Result<u64> {
         let Some(newest) = self.newest.take() else { return Ok(*numbers.start()) };
-        let is_newest = |record: &Record| Record { number: newest.number, ..record.clone() } == newest;
-        for chunk in in_parts(from, numbers.clone()) {
+        let is_newest =
+            |record: &Record| Record { number: newest.number, ..record.clone() } == newest;
+        for chunk in in_chunks(from, numbers.clone()) {
             if let Some(original) = chunk?.into_iter().find(is_newest) {
                 return Ok(original.number + 1);
             }
@@ -154,11 +164,11 @@ impl Rescue {
     /// callers.
     pub(super) fn expire(&mut self, oldest_secs: u64) -> io::Result<()> {
         let (first, last_expired) = self.writer.older_than(oldest_secs).into_inner();
-        let last = last_expired.max(*self.writer.beyond(self.room).end());
+        let last = last_expired.max(*self.writer.beyond(self.capacity).end());
         if first > last {
             return Ok(());
         }
-        for chunk in in_parts(&self.writer.chain, first..=last) {
+        for chunk in in_chunks(&self.writer.chain, first..=last) {
             for record in chunk? {
                 self.used.entry(caller_of(&record)).or_default().remove_one();
             }

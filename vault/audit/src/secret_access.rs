@@ -52,7 +52,7 @@ pub struct OpenLogEntry {
     /// The sequence number, which starts at 1 and has no gaps.
     pub number: u64,
     pub at: Timestamp,
-    pub what: OpenDetails,
+    pub details: OpenDetails,
     pub times: u64,
 }
 
@@ -138,8 +138,9 @@ impl OpenBuffer {
         }
         if !self.counted.contains_key(&details) {
             let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
-            let service = self.services.entry(id).or_insert_with(|| ServiceLines::new(timestamp.secs()));
-            let task = details.service.map_or(details.task, |_| ObjectId::LEAST.into());
+            let service =
+                self.services.entry(id).or_insert_with(|| ServiceLines::new(timestamp.secs()));
+            let task = details.service.map_or(details.task, |_| ObjectId::MIN.into());
             if !service.admit_or_hold(timestamp, OpenDetails { task, ..details.clone() }, opens) {
                 return;
             }
@@ -271,7 +272,8 @@ impl Shared {
         if records.is_empty() {
             return !is_ending;
         }
-        let records = records.into_iter().map(|(details, (timestamp, times))| (timestamp, details, times));
+        let records =
+            records.into_iter().map(|(details, (timestamp, times))| (timestamp, details, times));
         files.write(records);
         !is_ending
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_os::clock;
-use coffer_storage::folder::{self, Folder};
+use coffer_storage::dir::{self, Dir};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -86,7 +86,7 @@ impl fmt::Display for Sink {
 
 /// The running sinks. Dropping this stops their threads.
 pub(super) struct Sinks {
-    pub all: Vec<Arc<Progress>>,
+    pub progress: Vec<Arc<Progress>>,
     _source: Arc<Source>,
 }
 
@@ -111,7 +111,7 @@ struct State {
 pub(super) struct Source {
     pub chains: [Arc<Chain>; 3],
     pub waiting: Arc<RecordQueue>,
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
 }
 
 impl Source {
@@ -140,7 +140,7 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         let sink = sinks.iter().find(|sink| sink.name() == name);
         let file = cursor_file(name);
         let current = sink.map(ToString::to_string);
-        let stored = source.folder.read(&file).ok();
+        let stored = source.dir.read(&file).ok();
         let stored: Value =
             stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let before = stored["Sink"].as_str();
@@ -150,8 +150,8 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
             notice(format!("sink changed from {before} to {current}"));
             cursor = None;
             sink.map_or_else(
-                || source.folder.remove(&file),
-                |sink| store(source.folder.as_ref(), sink, None),
+                || source.dir.remove(&file),
+                |sink| store(source.dir.as_ref(), sink, None),
             )?;
         }
         let Some(sink) = sink else { continue };
@@ -160,19 +160,21 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         let thread_progress = Arc::clone(&progress);
         let audit = Arc::downgrade(&source);
         // The thread is never joined, because it could block in a write forever.
-        std::thread::Builder::new().name("audit-sink".into()).spawn(move || thread_progress.run(&audit))?;
+        std::thread::Builder::new()
+            .name("audit-sink".into())
+            .spawn(move || thread_progress.run(&audit))?;
         started.push(progress);
     }
-    Ok(Sinks { all: started, _source: source })
+    Ok(Sinks { progress: started, _source: source })
 }
 
 fn cursor_file(name: &str) -> String {
     format!("{name}.cursor")
 }
 
-fn store(dir: &dyn Folder, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
+fn store(dir: &dyn Dir, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
     let text = json!({ "Sink": sink.to_string(), "Cursor": cursor }).to_string();
-    folder::replace(dir, &cursor_file(sink.name()), text.as_bytes())
+    dir::replace(dir, &cursor_file(sink.name()), text.as_bytes())
 }
 
 impl Progress {
@@ -183,13 +185,15 @@ impl Progress {
     pub(super) fn facts(&self, chains: &[Arc<Chain>; 3]) -> SinkFacts {
         let state = self.state.lock();
         let cursors = chains.iter().zip(state.cursor.unwrap_or_default());
-        let backlog = cursors.map(|(chain, last_copied)| chain.last().saturating_sub(last_copied)).sum();
+        let backlog =
+            cursors.map(|(chain, last_copied)| chain.last().saturating_sub(last_copied)).sum();
         let stalled_since = state.writes_since.filter(|since| since.elapsed() > STALL_THRESHOLD);
-        let recent_miss = state.missed_at.filter(|missed_at| missed_at.elapsed() < MISSED_WARNING_DURATION);
+        let recent_miss =
+            state.missed_at.filter(|missed_at| missed_at.elapsed() < MISSED_WARNING_DURATION);
         let problem = (state.error.clone())
             .or_else(|| stalled_since.map(|_| "a write is stalled".to_owned()))
             .or_else(|| recent_miss.map(|_| format!("it missed {} records", state.missed)));
-        SinkFacts { name: self.sink.name(), behind: backlog, missed: state.missed, trouble: problem }
+        SinkFacts { name: self.sink.name(), backlog, missed: state.missed, problem }
     }
 
     /// Copies records until the audit log closes. It holds a strong reference to the log only while
@@ -234,7 +238,7 @@ impl Progress {
         for (_, text) in gaps {
             shared.notice(format!("sink {} missed {text}", self.sink));
         }
-        store(shared.folder.as_ref(), &self.sink, Some(cursor)).map(|()| true)
+        store(shared.dir.as_ref(), &self.sink, Some(cursor)).map(|()| true)
     }
 }
 

@@ -83,5 +83,7 @@ impl<'a> Probe<'a> {
 
 fn bits(term: Term<'_>) -> Bits {
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(term).to_le_bytes();
-    [0, 2, 4, 6].map(|offset| usize::from(u16::from_le_bytes([hash[offset], hash[offset + 1]])) % (WORDS * 64))
+    [0, 2, 4, 6].map(|offset| {
+        usize::from(u16::from_le_bytes([hash[offset], hash[offset + 1]])) % (WORDS * 64)
+    })
 }

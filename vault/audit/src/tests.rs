@@ -13,13 +13,13 @@ use coffer_core::id::ObjectId;
 use coffer_core::state::command::Actor;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
+use coffer_storage::dir::RealDir;
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::RealFolder;
-use coffer_testkit::TestFolder;
+use coffer_testkit::TestDir;
 
 use super::*;
 
-fn open(dir: &TestFolder) -> Audit {
+fn open(dir: &TestDir) -> Audit {
     open_at(dir.path(), Settings::default()).unwrap()
 }
 
@@ -29,7 +29,7 @@ fn key() -> LogKey {
 }
 
 fn open_at(path: &Path, settings: Settings) -> Result<Audit, LogError> {
-    let dir = Arc::new(RealFolder::open(path).unwrap());
+    let dir = Arc::new(RealDir::open(path).unwrap());
     Audit::open(dir.into(), &key(), settings, |fault| panic!("{fault}"))
 }
 
@@ -49,7 +49,7 @@ fn listing() -> RecordedCall {
 /// Returns records of about 25 kB each.
 fn large(call: Call, indexes: std::ops::RangeInclusive<u64>) -> Vec<Record> {
     indexes
-        .map(|index| Record { touched: vec![ObjectId::LEAST; 1_000], ..record(call, index) })
+        .map(|index| Record { touched: vec![ObjectId::MIN; 1_000], ..record(call, index) })
         .collect()
 }
 
@@ -67,30 +67,32 @@ pub(crate) fn all_pages<T>(is_backwards: bool, read_page: impl Fn(Span) -> Page<
     }
 }
 
-fn found(audit: &Audit, log: Log, filter: &Filter, is_backwards: bool) -> Vec<Record> {
+fn query_records(audit: &Audit, log: Log, filter: &Filter, is_backwards: bool) -> Vec<Record> {
     audit.flush().unwrap();
     all_pages(is_backwards, |span| audit.chain(log).unwrap().page(filter, span).unwrap())
 }
 
-fn held(audit: &Audit, log: Log) -> Vec<Record> {
-    found(audit, log, &Filter::default(), false)
+fn stored_records(audit: &Audit, log: Log) -> Vec<Record> {
+    query_records(audit, log, &Filter::default(), false)
 }
 
 /// Returns the records of every log, one log after another.
-fn all(audit: &Audit) -> Vec<Record> {
-    Log::ALL.into_iter().flat_map(|log| held(audit, log)).collect()
+fn all_records(audit: &Audit) -> Vec<Record> {
+    Log::ALL.into_iter().flat_map(|log| stored_records(audit, log)).collect()
 }
 
 #[test]
 fn replayed_entry_is_recorded_once() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let entry =
         |index| record(if index % 2 == 0 { Call::SecretsRead } else { Call::SecretsCreate }, index);
     for last in [2, 3, 4] {
         open(&dir).record_applied((1..=last).map(entry).collect());
     }
-    let actual: Vec<_> =
-        all(&open(&dir)).iter().map(|record| (record.log(), record.number, record.index)).collect();
+    let actual: Vec<_> = all_records(&open(&dir))
+        .iter()
+        .map(|record| (record.log(), record.number, record.index))
+        .collect();
     assert_eq!(
         actual,
         [(Log::Changes, 1, 1), (Log::Changes, 2, 3), (Log::Reads, 1, 2), (Log::Reads, 2, 4)]
@@ -100,30 +102,31 @@ fn replayed_entry_is_recorded_once() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn rejected_change_is_truncated_and_logged_as_a_call() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let audit = open(&dir);
-    let touched = vec![ObjectId::LEAST; 1_001];
+    let touched = vec![ObjectId::MIN; 1_001];
     for (index, outcome) in [(1, 0), (2, 9)] {
         audit.record_applied(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
     }
-    let actual: Vec<_> = all(&audit).iter().map(|record| (record.log(), record.touched.len())).collect();
+    let actual: Vec<_> =
+        all_records(&audit).iter().map(|record| (record.log(), record.touched.len())).collect();
     assert_eq!(actual, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
 }
 
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn rejected_changes_are_aggregated_and_counted_once() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let operator_record = |index| {
         let actor = Actor { uid: 1000, caller: Some(Caller::Operator), ..change(index).actor };
         Record { actor, outcome: if index <= 900 { 6 } else { 0 }, ..change(index) }
     };
     let audit = open(&dir);
     audit.record_applied((1..=1_000).map(operator_record).collect());
-    let before = all(&audit);
+    let before = all_records(&audit);
     assert!(before.len() < 150, "{} records", before.len());
     assert_eq!(
-        held(&audit, Log::Changes).len(),
+        stored_records(&audit, Log::Changes).len(),
         100,
         "successful changes are recorded individually"
     );
@@ -131,7 +134,7 @@ fn rejected_changes_are_aggregated_and_counted_once() {
     drop(audit);
     let audit = open(&dir);
     audit.record_applied((1..=1_000).map(operator_record).collect());
-    assert_eq!(all(&audit), before, "a replay after a crash adds no records");
+    assert_eq!(all_records(&audit), before, "a replay after a crash adds no records");
 }
 
 #[test]
@@ -143,25 +146,26 @@ fn rejected_changes_are_aggregated_by_identity_across_sessions() {
         "eve".clone_into(&mut record.attribution.identity);
         record
     };
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let audit = open(&dir);
     audit.record_applied((1..=1_000).map(refused).collect());
-    assert!(all(&audit).len() < 150);
+    assert!(all_records(&audit).len() < 150);
 }
 
 #[test]
 fn identical_calls_are_merged_even_for_root() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let audit = open(&dir);
     let refused = || RecordedCall { record: Record { outcome: 5, ..listing().record }, key: None };
     audit.0.as_ref().unwrap().push((0..1_000).flat_map(|_| [listing(), refused()]));
-    let actual: Vec<_> = all(&audit).iter().map(|record| (record.outcome, record.times)).collect();
+    let actual: Vec<_> =
+        all_records(&audit).iter().map(|record| (record.outcome, record.times)).collect();
     assert_eq!(actual, [(0, 1_000), (5, 1_000)]);
 }
 
 #[test]
 fn filters_work_in_both_directions_and_after_restart() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let now = clock::now();
     let object = |number: u64| ObjectId::parse(&format!("{number:025}")).unwrap();
     let numbered = |index: u64| {
@@ -191,7 +195,9 @@ fn filters_work_in_both_directions_and_after_restart() {
             ),
         ] {
             let numbers = |is_backwards| {
-                found(&audit, Log::Changes, &filter, is_backwards).into_iter().map(|record| record.number)
+                query_records(&audit, Log::Changes, &filter, is_backwards)
+                    .into_iter()
+                    .map(|record| record.number)
             };
             assert_eq!(numbers(false).collect::<Vec<_>>(), expected, "{filter:?}");
             assert_eq!(numbers(true).rev().collect::<Vec<_>>(), expected, "{filter:?}");
@@ -203,16 +209,16 @@ fn filters_work_in_both_directions_and_after_restart() {
 
 #[test]
 fn query_skips_record_ranges_that_cannot_match() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let audit = open(&dir);
     audit.record_applied(
         (1..=20_000)
             .map(change)
-            .chain([Record { touched: vec![ObjectId::LEAST], ..change(20_001) }])
+            .chain([Record { touched: vec![ObjectId::MIN], ..change(20_001) }])
             .collect(),
     );
     audit.flush().unwrap();
-    let filter = Filter { objects: vec![ObjectId::LEAST], ..Filter::default() };
+    let filter = Filter { objects: vec![ObjectId::MIN], ..Filter::default() };
     // A single page could not reach this record if it had to scan all the earlier ones.
     let page = audit
         .chain(Log::Changes)
@@ -224,13 +230,13 @@ fn query_skips_record_ranges_that_cannot_match() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn read_flood_keeps_change_records_and_evictions_are_logged() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let audit =
         open_at(dir.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
     audit.record_applied(vec![change(1)]);
     audit.record_applied(large(Call::SecretsRead, 2..=250));
-    let changes = held(&audit, Log::Changes);
-    let first = held(&audit, Log::Reads)[0].number;
+    let changes = stored_records(&audit, Log::Changes);
+    let first = stored_records(&audit, Log::Reads)[0].number;
     assert_eq!(changes[0].index, 1);
     assert_eq!(
         changes[1].attribution.detail,
@@ -238,7 +244,7 @@ fn read_flood_keeps_change_records_and_evictions_are_logged() {
     );
 }
 
-fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
+fn attributed_to(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
     for record in &mut records {
         identity.clone_into(&mut record.attribution.identity);
     }
@@ -248,15 +254,15 @@ fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
 #[test]
 fn flood_cannot_evict_records_of_other_identities() {
     for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let mut audit = Audit::none();
         // Each round overflows the log. The callers' shares must survive the restarts.
         for first in [1, 301, 601] {
             drop(audit);
             let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
             audit = open_at(dir.path(), settings).unwrap();
-            audit.record_applied(by("alice", vec![record(call, first)]));
-            audit.record_applied(by("mallory", large(call, first + 1..=first + 299)));
+            audit.record_applied(attributed_to("alice", vec![record(call, first)]));
+            audit.record_applied(attributed_to("mallory", large(call, first + 1..=first + 299)));
             audit.flush().unwrap();
         }
         let rescued_indexes = |identity: &str| {
@@ -266,7 +272,11 @@ fn flood_cannot_evict_records_of_other_identities() {
             records.into_iter().map(|record| record.index).collect::<Vec<_>>()
         };
         assert_eq!(rescued_indexes("alice"), [1, 301, 601]);
-        assert!((80..90).contains(&rescued_indexes("mallory").len()), "2 MiB: {}", rescued_indexes("mallory").len());
+        assert!(
+            (80..90).contains(&rescued_indexes("mallory").len()),
+            "2 MiB: {}",
+            rescued_indexes("mallory").len()
+        );
         let records = all_pages(false, |span| {
             audit.rescued(log).unwrap().page(&Filter::default(), span).unwrap()
         });
@@ -276,20 +286,22 @@ fn flood_cannot_evict_records_of_other_identities() {
 
 #[test]
 fn individually_rescued_records_are_charged_for_padding() {
-    let dir = coffer_testkit::folder();
-    let home = home(&dir);
+    let dir = coffer_testkit::temp_dir();
+    let home = audit_directory(&dir);
     let writer = home.open(Log::Changes, &mut |_| {}).unwrap();
-    writer.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
+    writer.append(
+        &attributed_to("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>(),
+    );
     let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
     (1..=600).for_each(|number| rescue.save(&writer.chain, number..=number).unwrap());
     // A caller's share is 2 MiB, and each write uses a 4 KiB block.
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
 }
 
-fn home(dir: &TestFolder) -> AuditDirectory {
-    let location = Arc::new(RealFolder::open(dir.path()).unwrap()).into();
+fn audit_directory(dir: &TestDir) -> AuditDirectory {
+    let location = Arc::new(RealDir::open(dir.path()).unwrap()).into();
     AuditDirectory {
-        place: location,
+        location,
         key: key(),
         fault: |fault| panic!("{fault}"),
         pulses: Default::default(),
@@ -298,34 +310,37 @@ fn home(dir: &TestFolder) -> AuditDirectory {
 
 #[test]
 fn records_queued_during_background_load_are_written_once() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     open(&dir).record_applied(vec![change(1)]);
-    let home = home(&dir);
+    let home = audit_directory(&dir);
     assert!(!home.is_large().unwrap());
     (0..50).for_each(|n| std::fs::write(dir.path().join(format!("reads/{n}")), "").unwrap());
     assert!(home.is_large().unwrap());
     let (release, gate) = std::sync::mpsc::channel::<()>();
-    let audit =
-        Audit::start(home, Settings::default(), Some(move || _ = gate.recv())).unwrap();
+    let audit = Audit::start(home, Settings::default(), Some(move || _ = gate.recv())).unwrap();
     audit.record_applied(vec![change(1), change(2)]);
     assert_eq!(audit.oldest_disk_key(), Some(0), "no key may be destroyed yet");
     drop(release);
-    assert_eq!(held(&audit, Log::Changes).iter().map(|record| record.index).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(
+        stored_records(&audit, Log::Changes).iter().map(|record| record.index).collect::<Vec<_>>(),
+        [1, 2]
+    );
 }
 
 #[test]
 fn expired_records_are_dropped_except_the_newest() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let aged = |(index, days): (u64, u64)| {
-        let timestamp = Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
+        let timestamp =
+            Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
         Record { at: timestamp, ..change(index) }
     };
     open(&dir).record_applied((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
     let audit = open(&dir);
-    assert_eq!(held(&audit, Log::Changes).len(), 5, "the local clock expires nothing");
+    assert_eq!(stored_records(&audit, Log::Changes).len(), 5, "the local clock expires nothing");
     audit.set_trusted_time(clock::now());
     drop(audit);
-    let changes = held(&open(&dir), Log::Changes);
+    let changes = stored_records(&open(&dir), Log::Changes);
     assert_eq!(changes.iter().map(|record| record.index).collect::<Vec<_>>(), [3, 4, 5, 0]);
     assert_eq!(
         changes[3].attribution.detail,
@@ -336,7 +351,7 @@ fn expired_records_are_dropped_except_the_newest() {
 // Covers cases 27, 55 in docs/attacks.md.
 #[test]
 fn an_edited_record_breaks_the_chain() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let audit = open(&dir);
     for index in 1..=3 {
         audit.record_applied(vec![change(index)]);
@@ -366,14 +381,14 @@ fn process_exits_if_the_audit_writer_stops() {
     const FOLDER: &str = "AUDIT_THAT_HAS_ENDED";
     if let Some(path) = std::env::var_os(FOLDER) {
         let audit = open_at(path.as_ref(), Settings::default()).unwrap();
-        audit.0.as_ref().unwrap().waiting.end();
+        audit.0.as_ref().unwrap().queue.end();
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(30) {
-            audit.called(listing());
+            audit.record_call(listing());
         }
         return;
     }
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", "tests::process_exits_if_the_audit_writer_stops"]);
     let output = command.env(FOLDER, dir.path()).output().unwrap();

@@ -44,7 +44,7 @@ pub(super) struct WriterThread {
     writers: [Writer; 3],
     /// The rescue log for each log that has ever been full.
     rescues: BTreeMap<Log, Rescue>,
-    home: AuditDirectory,
+    audit_dir: AuditDirectory,
     settings: Settings,
     running: WriterGuard,
 }
@@ -75,13 +75,13 @@ impl WriterThread {
         }
         let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
         let queue = Arc::clone(&guard.waiting);
-        let folder = Arc::clone(&audit_dir.place.folder);
-        let source = Source { chains: chains.clone(), waiting: queue, folder };
+        let dir = Arc::clone(&audit_dir.location.dir);
+        let source = Source { chains: chains.clone(), waiting: queue, dir };
         let sinks = sink::start(source, &settings.sinks, &|text| notice(&writers, text));
         let sinks = sinks.map_err(failed("starting the sinks of"))?;
         guard.waiting.begin(exported);
         guard.opened.set(Some(Files { chains, rescued, sinks }));
-        Ok(Self { writers, rescues, home: audit_dir, settings, running: guard })
+        Ok(Self { writers, rescues, audit_dir, settings, running: guard })
     }
 
     pub(super) fn run(mut self) {
@@ -128,7 +128,7 @@ impl WriterThread {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
             Entry::Vacant(entry) => {
-                let opened = Rescue::open(&self.home, log, size_limit(log, &self.settings));
+                let opened = Rescue::open(&self.audit_dir, log, size_limit(log, &self.settings));
                 entry.insert(opened.map_err(io::Error::other)?)
             }
         };
@@ -143,7 +143,12 @@ impl WriterThread {
 
     /// Drops a range of records. For the changes and reads logs, it first writes a notice of the
     /// drop to disk.
-    fn drop_records(&self, log: Log, numbers: RangeInclusive<u64>, reason: impl FnOnce() -> String) {
+    fn drop_records(
+        &self,
+        log: Log,
+        numbers: RangeInclusive<u64>,
+        reason: impl FnOnce() -> String,
+    ) {
         let (first, last) = numbers.into_inner();
         if first > last {
             return;

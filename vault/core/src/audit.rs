@@ -251,9 +251,11 @@ impl Heads {
     }
 
     fn keep(&mut self, node: &Node, log: Log, losses: &[Loss], time: Timestamp) {
-        let kind = |finding: &Finding| (finding.node, finding.log, std::mem::discriminant(&finding.loss));
+        let kind =
+            |finding: &Finding| (finding.node, finding.log, std::mem::discriminant(&finding.loss));
         for loss in losses.iter().copied() {
-            let new = Finding { node: node.id, hostname: node.hostname.clone(), log, loss, at: time };
+            let new =
+                Finding { node: node.id, hostname: node.hostname.clone(), log, loss, at: time };
             self.findings.retain(|old| kind(old) != kind(&new));
             self.findings.push(new);
         }
@@ -267,10 +269,10 @@ pub struct SinkFacts {
     /// The sink's name: `file` or `journal`.
     pub name: &'static str,
     /// The number of records not yet copied to the sink.
-    pub behind: u64,
+    pub backlog: u64,
     /// The number of records dropped before they could be copied, since the daemon started.
     pub missed: u64,
-    pub trouble: Option<String>,
+    pub problem: Option<String>,
 }
 
 #[cfg(test)]

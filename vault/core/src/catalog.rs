@@ -33,7 +33,9 @@ impl Health {
 
     /// Parses Consul's word for a status.
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|status| status.as_str() == text)
+        [Self::Passing, Self::Warning, Self::Critical]
+            .into_iter()
+            .find(|status| status.as_str() == text)
     }
 
     pub(crate) fn passing_if(is_healthy: bool) -> Self {
@@ -84,7 +86,8 @@ impl CatalogNode {
 /// at a cloud's metadata service. Loopback is accepted if the manager is on loopback too.
 pub fn worker_address(reported: IpAddr, manager: Option<IpAddr>) -> Option<IpAddr> {
     let address = reported.to_canonical();
-    let is_shared_host = address.is_loopback() && manager.is_some_and(|manager| manager.is_loopback());
+    let is_shared_host =
+        address.is_loopback() && manager.is_some_and(|manager| manager.is_loopback());
     (is_shared_host || !instance_spec::is_reserved(address)).then_some(address)
 }
 

@@ -21,7 +21,7 @@ use coffer_pki::url::HttpsUrl;
 
 use crate::audit::Heads;
 use crate::cluster::backups::Backups;
-use crate::cluster::root::{Change, LINKS_MAX, Roots};
+use crate::cluster::root::{LINKS_MAX, RootChange, Roots};
 use crate::cluster::settings::{Settings, SettingsChange};
 use crate::feature::Level;
 use crate::id::{ClusterId, ObjectId};
@@ -77,7 +77,7 @@ pub struct ApiRoot {
     pub certificate: String,
     pub key: Sealed,
     /// Whether a manager that held the key has since been removed or demoted.
-    pub is_known_to_former_manager: bool,
+    pub is_exposed: bool,
 }
 
 /// A root CA that signs certificates.
@@ -152,10 +152,14 @@ impl Cluster {
             Kind::WorkerToken => Some(&mut self.worker_token),
             Kind::ManagerToken => Some(&mut self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_mut(),
-            Kind::PendingUnlockKey => self.pending_unlock_key.as_mut().map(|pending| &mut pending.key),
+            Kind::PendingUnlockKey => {
+                self.pending_unlock_key.as_mut().map(|pending| &mut pending.key)
+            }
             Kind::AuditKey => self.audit.key.as_mut(),
             Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
-            Kind::Webhook => self.webhook.as_mut().map(|webhook| &mut Arc::make_mut(webhook).endpoint),
+            Kind::Webhook => {
+                self.webhook.as_mut().map(|webhook| &mut Arc::make_mut(webhook).endpoint)
+            }
             Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }
@@ -173,14 +177,14 @@ impl Cluster {
     }
 
     /// Returns all sealed values in the cluster record, with their locations and seal contexts.
-    pub fn own(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
+    pub fn sealed_values(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
         let root = self.root(self.roots.generation);
         let next = self.roots.change.as_ref().and_then(|change| self.root(change.generation));
         let keys = root.into_iter().chain(next).filter_map(|root| {
             let context = Self::root_seal_context(self.id, root.generation);
             Some((SealedAt::Root(root.generation), context, root.key?))
         });
-        let others = Kind::OWN.into_iter().filter(|kind| *kind != Kind::RootKey);
+        let others = Kind::IN_CLUSTER_RECORD.into_iter().filter(|kind| *kind != Kind::RootKey);
         let others = others.filter_map(|kind| {
             Some((SealedAt::Own(kind), Self::seal_context(self.id, kind), self.sealed(kind)?))
         });
@@ -196,7 +200,7 @@ impl Cluster {
     }
 
     /// Returns the current root CA.
-    fn own_root(&self) -> Signer<'_> {
+    fn current_root(&self) -> Signer<'_> {
         Signer {
             generation: self.roots.generation,
             certificate: &self.root_certificate,
@@ -209,7 +213,7 @@ impl Cluster {
     /// progress.
     pub fn root(&self, generation: Generation) -> Option<Signer<'_>> {
         if generation == self.roots.generation {
-            return Some(self.own_root());
+            return Some(self.current_root());
         }
         let change = self.roots.change.as_ref().filter(|change| change.generation == generation)?;
         let certificate = change.certificate.as_str();
@@ -221,7 +225,7 @@ impl Cluster {
     pub fn signer(&self) -> Signer<'_> {
         let change = self.roots.change.as_ref();
         let generation = change.map_or(self.roots.generation, |change| change.rotation.signer());
-        self.root(generation).unwrap_or_else(|| self.own_root())
+        self.root(generation).unwrap_or_else(|| self.current_root())
     }
 
     /// Returns the cross-signed certificates to include with a newly issued certificate. They chain
@@ -253,7 +257,7 @@ impl Cluster {
     pub fn bundle(&self) -> String {
         let change = self.roots.change.as_ref();
         let current = Some((self.roots.generation, self.root_certificate.as_str()));
-        let to_root = |change: &Change| (change.generation, change.certificate.clone());
+        let to_root = |change: &RootChange| (change.generation, change.certificate.clone());
         let next = change.map(|change| to_root(change));
         let next = next.as_ref().map(|(generation, pem)| (*generation, pem.as_str()));
         let mut roots: Vec<_> = current.into_iter().chain(next).collect();
@@ -282,9 +286,9 @@ mod tests {
         };
         let change = change.map(|(mode, phase)| {
             let (from, to) = if mode == RotationMode::Reversed { (NEW, OLD) } else { (OLD, NEW) };
-            Box::new(Change {
+            Box::new(RootChange {
                 rotation: Rotation { id: 1, from, to, mode, phase, since_secs: 0 },
-                options: Options { grace_secs: 30, is_for_all: false },
+                options: Options { grace_secs: 30, waits_for_all: false },
                 generation: NEW,
                 certificate: "new".into(),
                 key: first.cluster.root_key.clone().map(|key| Sealed { nonce: [9; 24], ..key }),
@@ -327,7 +331,9 @@ mod tests {
     #[test]
     fn cluster_values_have_distinct_seal_contexts() {
         let locations = |cluster: &Cluster| {
-            let values = cluster.own().map(|(location, context, _)| (location, context.kind, context.version));
+            let values = cluster
+                .sealed_values()
+                .map(|(location, context, _)| (location, context.kind, context.version));
             values.collect::<Vec<_>>()
         };
         let location_of = |kind| (SealedAt::Own(kind), kind, 1);

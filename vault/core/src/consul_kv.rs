@@ -7,7 +7,7 @@ use crate::keys::seal::Sealed;
 use crate::kv::invalid;
 use crate::limits::SECRET_BYTES_END;
 use crate::name::{CONSUL_FOLDER, Folded, SecretName};
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 
 /// The maximum size of a value.
 pub const VALUE_BYTES_MAX: usize = SECRET_BYTES_END - 1;
@@ -23,7 +23,7 @@ pub fn parse_key(key: &str) -> Result<SecretName, AccessRefusal> {
 }
 
 /// Returns the key that a config holds.
-pub fn key_of(config: &Versioned) -> &str {
+pub fn key_of(config: &Secret) -> &str {
     config.name.as_str().strip_prefix(CONSUL_FOLDER).unwrap_or_default()
 }
 

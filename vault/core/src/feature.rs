@@ -16,15 +16,15 @@ impl Level {
     /// The level that every version supports. It is also the default for entries that specify none.
     pub const FIRST: Self = Self(1);
     /// The highest level that this version supports.
-    const KNOWN: Self = Self::FIRST;
+    const MAX_SUPPORTED: Self = Self::FIRST;
 
     /// Returns the highest level that this binary supports.
-    pub fn known() -> Self {
+    pub fn max_supported() -> Self {
         #[cfg(debug_assertions)]
         if let Some(level) = crate::planted::level() {
             return Self(level);
         }
-        Self::KNOWN
+        Self::MAX_SUPPORTED
     }
 }
 
@@ -99,8 +99,13 @@ mod tests {
 
     #[test]
     fn command_above_the_cluster_level_is_rejected() {
-        for (needed, level, is_allowed) in [(1, 1, true), (2, 2, true), (1, 2, true), (2, 1, false)] {
-            assert_eq!(permit(Level(needed), Level(level)).is_ok(), is_allowed, "{needed} at {level}");
+        for (needed, level, is_allowed) in [(1, 1, true), (2, 2, true), (1, 2, true), (2, 1, false)]
+        {
+            assert_eq!(
+                permit(Level(needed), Level(level)).is_ok(),
+                is_allowed,
+                "{needed} at {level}"
+            );
         }
         let message = permit(Level(2), Level(1)).unwrap_err().to_string();
         let expected = "this operation requires feature level 2, but the cluster is at level 1.";

@@ -27,14 +27,14 @@ use crate::limits::{
 use crate::name::SecretName;
 use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
-use crate::schedule::ServiceTroubles;
+use crate::schedule::ServiceProblems;
 use crate::secret::canary::Failure;
-use crate::state::{CertificateTroubles, DeliveryTroubles, ExpiryTroubles};
+use crate::state::{CertificateProblems, DeliveryProblems, ExpiryProblems};
 use crate::time::Timestamp;
 use crate::time::approximate;
 use crate::webhook::DeliveryStatus;
 
-pub use certificates::expired_here;
+pub use certificates::local_expiry_warning;
 pub use divergence::StateDigest;
 pub use time::TimeFacts;
 pub use topic::Topic;
@@ -103,7 +103,7 @@ impl ManagerFacts {
 /// The facts from which a cluster's health is determined.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
-pub struct Facts {
+pub struct HealthFacts {
     /// The time for the dates in certificates.
     pub now_secs: u64,
     pub time: TimeFacts,
@@ -141,9 +141,9 @@ pub struct Facts {
     /// The node named in a forged certificate, if a peer presented one that no manager had issued.
     pub forged: Option<String>,
     /// Whether a removed or demoted manager still holds the root CA key.
-    pub is_root_known_to_former: bool,
+    pub is_root_key_exposed: bool,
     /// Whether a removed or demoted manager still holds the API root CA key.
-    pub is_api_root_known_to_former: bool,
+    pub is_api_root_key_exposed: bool,
     /// The backup schedule and the results of the latest backups.
     pub backups: Backups,
     pub webhook: DeliveryStatus,
@@ -154,12 +154,12 @@ pub struct Facts {
     pub audit_findings: Vec<Finding>,
     pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
-    pub expiry: ExpiryTroubles,
-    pub services: ServiceTroubles,
+    pub expiry: ExpiryProblems,
+    pub services: ServiceProblems,
     /// The secrets whose rotation schedules are stuck or have failed.
     pub rotations: Vec<(SecretName, Failure)>,
-    pub delivery: DeliveryTroubles,
-    pub certificates: CertificateTroubles,
+    pub delivery: DeliveryProblems,
+    pub certificates: CertificateProblems,
     /// Warnings from other managers about problems that only they can detect (see `own_warnings`).
     pub peer_warnings: Vec<Warning>,
 }
@@ -170,7 +170,7 @@ pub struct ApiFacts {
     /// Recently accepted clients whose certificates have no extended key usage.
     pub without_purpose: Vec<String>,
     /// The error from loading the TLS files, if any.
-    pub trouble: Option<String>,
+    pub tls_problem: Option<String>,
     pub listen_problem: Option<String>,
     /// The error from opening the port for Consul's API or DNS, if any.
     pub discovery_problem: Option<String>,
@@ -207,7 +207,7 @@ pub struct Warning {
 
 /// Returns all warnings, urgent ones first. If all managers can reach each other, they all return
 /// the same list.
-pub fn warnings(facts: &Facts) -> Vec<Warning> {
+pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     raft::consensus(facts, &mut warnings);
     raft::managers(facts, &mut warnings);
@@ -228,7 +228,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     rotation::warn(&facts.rotations, &mut warnings);
     certificates::warn(&facts.certificates, &mut warnings);
     delivery::warn(&facts.delivery, &mut warnings);
-    let mut local = own_warnings(facts);
+    let mut local = local_warnings(facts);
     local.extend(facts.peer_warnings.iter().cloned());
     local.sort_by(|a, b| (&a.text, &a.topic.id).cmp(&(&b.text, &b.topic.id)));
     local.dedup_by(|a, b| a.text == b.text);
@@ -239,12 +239,12 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
 
 /// Returns warnings about problems that only this manager can see. Other managers fetch and display
 /// them too, so each warning includes this manager's name.
-pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
+pub fn local_warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     resources(facts, &mut warnings);
     divergence::conflict(facts, &mut warnings);
     forged(facts, &mut warnings);
-    unlock::own_command(facts, &mut warnings);
+    unlock::local_command(facts, &mut warnings);
     audit_sinks(facts, &mut warnings);
     api(&facts.hostname, &facts.api, &mut warnings);
     warnings
@@ -259,7 +259,7 @@ fn warning(
     Warning { text: text.into(), hint: hint.into(), is_urgent, topic }
 }
 
-fn resources(facts: &Facts, warnings: &mut Vec<Warning>) {
+fn resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     if facts.disk_hangs {
         warnings.push(warning(
@@ -305,7 +305,7 @@ fn resources(facts: &Facts, warnings: &mut Vec<Warning>) {
     }
 }
 
-fn forged(facts: &Facts, warnings: &mut Vec<Warning>) {
+fn forged(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if let Some(node) = &facts.forged {
         warnings.push(warning(
             true,
@@ -316,8 +316,8 @@ fn forged(facts: &Facts, warnings: &mut Vec<Warning>) {
     }
 }
 
-fn certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
-    if facts.is_root_known_to_former {
+fn certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    if facts.is_root_key_exposed {
         warnings.push(warning(
             false,
             "the disk of a former manager still holds the CA's key",
@@ -325,7 +325,7 @@ fn certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
             Topic::of("root-key-exposed"),
         ));
     }
-    if facts.is_api_root_known_to_former {
+    if facts.is_api_root_key_exposed {
         warnings.push(warning(
             false,
             "anyone with a former manager's disk can impersonate a manager to users who log in",
@@ -342,7 +342,10 @@ fn certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
                 if left_secs == 0 {
                     format!("the certificate of manager {name} has expired")
                 } else {
-                    format!("the certificate of manager {name} expires in {}", approximate(left_secs))
+                    format!(
+                        "the certificate of manager {name} expires in {}",
+                        approximate(left_secs)
+                    )
                 },
                 format!("check the cofferd log on {name}"),
                 Topic::on("certificate-expiry", name),
@@ -364,7 +367,7 @@ fn certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
     }
 }
 
-fn backups(facts: &Facts, warnings: &mut Vec<Warning>) {
+fn backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let now = facts.time.now;
     let hostname_of = |id: NodeId| {
         let manager = facts.managers.iter().find(|manager| manager.node == Some(id));
@@ -401,8 +404,10 @@ fn backups(facts: &Facts, warnings: &mut Vec<Warning>) {
 
 /// Warns about lost or modified audit records. These warnings are not urgent, because the cluster
 /// still works and an operator has no way to clear them.
-fn audit(facts: &Facts, warnings: &mut Vec<Warning>) {
-    for finding in facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.time.now.secs())) {
+fn audit(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    for finding in
+        facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.time.now.secs()))
+    {
         let name = &finding.hostname;
         let log = finding.log.name();
         let loss = finding.loss;
@@ -426,9 +431,9 @@ fn audit(facts: &Facts, warnings: &mut Vec<Warning>) {
     }
 }
 
-fn audit_sinks(facts: &Facts, warnings: &mut Vec<Warning>) {
+fn audit_sinks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
-    for SinkFacts { name: sink, trouble: problem, .. } in &facts.audit_sinks {
+    for SinkFacts { name: sink, problem, .. } in &facts.audit_sinks {
         let Some(problem) = problem else { continue };
         warnings.push(warning(
             false,
@@ -464,7 +469,7 @@ fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
             Topic::on("api-certificate", name),
         ));
     }
-    if let Some(problem) = &facts.trouble {
+    if let Some(problem) = &facts.tls_problem {
         warnings.push(warning(
             false,
             format!(
@@ -491,12 +496,12 @@ fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
     }
 }
 
-fn engines(facts: &Facts, warnings: &mut Vec<Warning>) {
+fn engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let names = &facts.silent_engines;
     if names.is_empty() {
         return;
     }
-    let list = first_of(names, ENGINES_NAMED_MAX);
+    let list = truncated_list(names, ENGINES_NAMED_MAX);
     warnings.push(warning(
         true,
         format!("the Docker Engine is not responding on {list}: no containers can start there"),
@@ -507,9 +512,9 @@ fn engines(facts: &Facts, warnings: &mut Vec<Warning>) {
 
 /// Warns about failing services. This is not urgent, because one broken application must not mask a
 /// failure of the cluster itself.
-fn services(problems: &ServiceTroubles, warnings: &mut Vec<Warning>) {
+fn services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) {
     if let Some(first) = problems.crashing.first() {
-        let list = first_of(&problems.crashing, SERVICES_SHOWN);
+        let list = truncated_list(&problems.crashing, SERVICES_SHOWN);
         warnings.push(warning(
             false,
             format!("tasks of these services keep failing: {list}"),
@@ -518,7 +523,7 @@ fn services(problems: &ServiceTroubles, warnings: &mut Vec<Warning>) {
         ));
     }
     if let Some(first) = problems.short.first() {
-        let list = first_of(&problems.short, SERVICES_SHOWN);
+        let list = truncated_list(&problems.short, SERVICES_SHOWN);
         warnings.push(warning(
             false,
             format!("these services have had too few running tasks for over a minute: {list}"),
@@ -529,7 +534,7 @@ fn services(problems: &ServiceTroubles, warnings: &mut Vec<Warning>) {
 }
 
 /// Lists up to `max` names, followed by a count of the rest.
-pub(crate) fn first_of(names: &[String], max: usize) -> String {
+pub(crate) fn truncated_list(names: &[String], max: usize) -> String {
     let omitted = names.len().saturating_sub(max);
     let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
     names.iter().take(max).map(String::as_str).collect::<Vec<_>>().join(", ") + &suffix
@@ -537,8 +542,9 @@ pub(crate) fn first_of(names: &[String], max: usize) -> String {
 
 /// Warns about expiring stored certificates. This is not urgent, because the cluster itself does
 /// not depend on them.
-fn stored_certificates(facts: &Facts, warnings: &mut Vec<Warning>) {
-    let expiring = facts.stored_certificates.iter().filter(|stored| facts.now_secs > stored.late_secs());
+fn stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    let expiring =
+        facts.stored_certificates.iter().filter(|stored| facts.now_secs > stored.late_secs());
     let expiring = expiring.map(|stored| (stored.validity.not_after_secs, stored.object.as_str()));
     let mut expiring: Vec<(u64, &str)> = expiring.collect();
     expiring.sort_unstable();
@@ -566,7 +572,7 @@ fn day(secs: u64) -> String {
     format!("{:.10}", Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)).to_string())
 }
 
-fn clocks(facts: &Facts, warnings: &mut Vec<Warning>) {
+fn clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let offsets = facts.managers.iter().enumerate();
     let offsets = offsets.filter_map(|(index, manager)| Some((index, manager.clock?)));
     let offsets: BTreeMap<usize, ClockOffset> = offsets.collect();

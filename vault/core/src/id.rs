@@ -25,7 +25,8 @@ impl ObjectId {
             *first |= 0x80;
         }
         let mut limbs = [0_u32; 5];
-        let (first, rest) = entropy.split_first().map_or((0, &[][..]), |(first, rest)| (*first, rest));
+        let (first, rest) =
+            entropy.split_first().map_or((0, &[][..]), |(first, rest)| (*first, rest));
         let words = rest.as_chunks().0.iter().map(|word| u32::from_be_bytes(*word));
         for (limb, word) in limbs.iter_mut().zip([u32::from(first)].into_iter().chain(words)) {
             *limb = word;
@@ -65,7 +66,7 @@ impl ObjectId {
     }
 
     /// A lower bound for range searches. No object has this ID.
-    pub const LEAST: Self = Self([b'0'; LEN]);
+    pub const MIN: Self = Self([b'0'; LEN]);
 
     /// Returns the smallest ID with this prefix.
     pub(crate) fn first_with_prefix(prefix: &str) -> Option<Self> {
@@ -203,7 +204,7 @@ mod tests {
         assert_eq!((node.object(), NodeId::from(id)), (id, node));
         assert_eq!([id.to_string(), format!("{id:?}"), node.to_string()], [text; 3]);
         assert_eq!((node.as_str(), id.as_bytes().as_slice()), (text, text.as_bytes()));
-        assert_eq!(ObjectId::LEAST.as_str(), "0".repeat(25));
+        assert_eq!(ObjectId::MIN.as_str(), "0".repeat(25));
     }
 
     #[test]

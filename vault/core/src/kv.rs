@@ -14,7 +14,7 @@ use crate::limits::SECRET_BYTES_END;
 use crate::name::SecretName;
 use crate::secret::fields::{self, Form};
 use crate::secret::lifecycle::WriteRules;
-use crate::secret::{Version, VersionLimit, Versioned};
+use crate::secret::{Secret, Version, VersionLimit};
 use crate::time::Timestamp;
 
 /// The maximum number of mounts that have settings.
@@ -61,10 +61,10 @@ pub struct ValueTooLarge(usize);
 /// Fails if the result is too large.
 pub fn as_raw(
     name: &SecretName,
-    secret: Option<&Versioned>,
+    secret: Option<&Secret>,
     object: &Plaintext,
 ) -> Result<Option<Plaintext>, ValueTooLarge> {
-    let current = secret.and_then(Versioned::current_version);
+    let current = secret.and_then(Secret::current_version);
     let prefers_raw = current.map_or_else(|| !name.is_path(), |version| !version.form.is_object());
     let raw = prefers_raw.then(|| fields::unwrap_raw(object)).flatten();
     let bytes = raw.as_ref().unwrap_or(object).expose().len();

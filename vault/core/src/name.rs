@@ -134,7 +134,8 @@ impl ServiceName {
 
 fn starts_and_ends(text: &str, is_allowed: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
-    bytes.first().copied().is_some_and(&is_allowed) && bytes.last().copied().is_some_and(&is_allowed)
+    bytes.first().copied().is_some_and(&is_allowed)
+        && bytes.last().copied().is_some_and(&is_allowed)
 }
 
 /// A name in the form used for comparison: a lowercase plain name, or an unchanged path. Clones
@@ -310,7 +311,11 @@ mod tests {
             "\u{e4}",
             too_long.as_str(),
         ] {
-            assert_eq!(SecretName::parse_plain(invalid), Err(NameError::NotASecretName), "{invalid:?}");
+            assert_eq!(
+                SecretName::parse_plain(invalid),
+                Err(NameError::NotASecretName),
+                "{invalid:?}"
+            );
         }
         assert_eq!(SecretName::parse(""), Err(NameError::Missing));
     }
@@ -360,7 +365,8 @@ mod tests {
             assert_eq!(VariableName::parse(valid).unwrap().as_str(), valid);
         }
         let too_long = format!("{longest}A");
-        for invalid in ["", "2", "2DB", "DB-1", "DB=x", "D B", "DB\0", "\u{e4}", too_long.as_str()] {
+        for invalid in ["", "2", "2DB", "DB-1", "DB=x", "D B", "DB\0", "\u{e4}", too_long.as_str()]
+        {
             assert_eq!(VariableName::parse(invalid), Err(VariableNameError), "{invalid:?}");
         }
     }

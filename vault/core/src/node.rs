@@ -60,10 +60,10 @@ pub struct NodeTrust {
     /// The generation of the root CA that issued the node's certificate.
     pub issuer: Generation,
     /// When the node was asked to renew its certificate, in Unix seconds.
-    pub asked_secs: Option<u64>,
+    pub renewal_requested_secs: Option<u64>,
     pub ack: Option<Ack>,
     /// When the node was last heard from, in Unix seconds. Only meaningful while it is unreachable.
-    pub heard_secs: u64,
+    pub last_seen_secs: u64,
     /// When an operator's re-enrollment approval expires, in Unix seconds. Until then, the node may
     /// re-enroll no matter how long ago its certificate expired.
     pub rejoin_deadline_secs: u64,
@@ -73,9 +73,9 @@ impl Default for NodeTrust {
     fn default() -> Self {
         Self {
             issuer: Generation(1),
-            asked_secs: None,
+            renewal_requested_secs: None,
             ack: None,
-            heard_secs: 0,
+            last_seen_secs: 0,
             rejoin_deadline_secs: 0,
         }
     }
@@ -238,8 +238,9 @@ impl Node {
 
     /// Returns whether all of the node's self-reported placement attributes are confirmed.
     pub fn is_confirmed(&self) -> bool {
-        let is_current =
-            |confirmed: &ConfirmedAttributes| !confirmed.hostname.is_empty() && *confirmed == self.reported();
+        let is_current = |confirmed: &ConfirmedAttributes| {
+            !confirmed.hostname.is_empty() && *confirmed == self.reported()
+        };
         self.confirmed.as_ref().is_none_or(is_current)
     }
 

@@ -25,8 +25,8 @@ use crate::state::command::{NewTask, TaskChange};
 use crate::time::Timestamp;
 pub use job::JobProgress;
 use placement::{Load, NodeEligibility, choose, eligibility, grace_deadline};
-pub use placement::{runs_tasks, wanted_tasks};
-pub use problems::{ServiceTroubles, troubles};
+pub use placement::{desired_tasks, runs_tasks};
+pub use problems::{ServiceProblems, service_problems};
 use rejected::{RejectingNodes, RejectionStreak};
 use resources::Reservations;
 use rollout::{ReplacementReasons, Rollout};
@@ -50,10 +50,10 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
     let mut planner = Planner {
         state,
         now,
-        fresh: new_id,
+        new_id,
         nodes: state.nodes().filter(accepts_tasks).collect(),
         load: Load::of(live.map(|task| task.node)),
-        taken: Reservations::of(state),
+        reservations: Reservations::of(state),
         rejecting: RejectingNodes::of(state, now),
         plan: Plan::default(),
     };
@@ -96,14 +96,14 @@ pub fn depends_on_values(state: &State) -> bool {
 
 /// Returns why no node can accept another task of a service, or `None` if one can or no more tasks
 /// are needed.
-pub fn obstacle(state: &State, service: &Service) -> Option<String> {
+pub fn placement_blocker(state: &State, service: &Service) -> Option<String> {
     if !service.spec.is_job() {
-        return placement::obstacle(state, service, wanted_tasks(state, service));
+        return placement::describe_blockers(state, service, desired_tasks(state, service));
     }
     let progress = JobProgress::of(state, service);
     let remaining = progress.to_run(&service.spec);
-    let is_finished = progress.wanted > 0 && remaining == 0;
-    placement::obstacle(state, service, remaining).filter(|_| !is_finished)
+    let is_finished = progress.desired > 0 && remaining == 0;
+    placement::describe_blockers(state, service, remaining).filter(|_| !is_finished)
 }
 
 /// A slot, which runs one of a service's tasks at a time. It is identified by a number or, for a
@@ -130,11 +130,11 @@ impl<'a> Slot<'a> {
 struct Planner<'a> {
     state: &'a State,
     now: Timestamp,
-    fresh: &'a mut dyn FnMut() -> TaskId,
+    new_id: &'a mut dyn FnMut() -> TaskId,
     /// The nodes that accept new tasks.
     nodes: Vec<&'a Arc<Node>>,
     load: Load,
-    taken: Reservations,
+    reservations: Reservations,
     rejecting: RejectingNodes,
     plan: Plan,
 }
@@ -149,9 +149,9 @@ impl<'a> Planner<'a> {
         if service.spec.is_job() {
             return self.job(service, &slots, &mut service_load);
         }
-        let reasons = self.grounds(service, &slots);
+        let reasons = self.replacement_reasons(service, &slots);
         let mut rollout = Rollout::of(service, reasons, &slots, self.now);
-        if let Some(transition) = rollout.turn {
+        if let Some(transition) = rollout.transition {
             let since = service.update.as_ref().map_or(0, |update| update.since);
             self.push(TaskChange::UpdateTransition(service.id, since, transition));
         }
@@ -161,10 +161,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
+    fn replacement_reasons(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
         let task = &service.spec.task;
         let placement = &service.spec.placement;
-        let desired_versions = || (self.state.initial_versions(task), self.state.values_changed_at(task));
+        let desired_versions =
+            || (self.state.initial_versions(task), self.state.values_changed_at(task));
         // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
         // must be replaced.
         let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
@@ -234,7 +235,8 @@ impl<'a> Planner<'a> {
         if service.spec.replicas == 0 || self.now >= until {
             return None;
         }
-        let first = self.listed(service).filter(|task| !task.is_draining).min_by_key(|task| task.slot);
+        let first =
+            self.listed(service).filter(|task| !task.is_draining).min_by_key(|task| task.slot);
         let spare = first.filter(|task| task.slot > service.spec.replicas)?;
         self.wake(until);
         Some(spare.id)
@@ -265,7 +267,7 @@ impl<'a> Planner<'a> {
         for task in older.iter().filter(|_| is_running) {
             self.desire(task, TaskState::Shutdown);
         }
-        if !rollout.is_old(newest) || rollout.room == 0 {
+        if !rollout.is_old(newest) || rollout.capacity == 0 {
             return;
         }
         // If the newest task never started and an older one is still running, stop the newest
@@ -279,7 +281,7 @@ impl<'a> Planner<'a> {
             }
         };
         // If no node has room for a second task, let another slot be updated instead.
-        rollout.room = rollout.room.saturating_sub(has_begun.into());
+        rollout.capacity = rollout.capacity.saturating_sub(has_begun.into());
     }
 
     /// Returns the tasks that should keep running on their nodes, and whether any others are still
@@ -369,27 +371,29 @@ impl<'a> Planner<'a> {
             return false;
         }
         let task = &service.spec.task;
-        let has_capacity = |node: &&Arc<Node>| self.taken.lack(node, task).is_none();
+        let has_capacity = |node: &&Arc<Node>| self.reservations.shortage(node, task).is_none();
         let node = match slot.node {
             Some(node) => {
                 let available = self.nodes.iter().find(|candidate| candidate.id == node);
-                available.filter(|node| has_capacity(node) && service.spec.admits(node)).map(|node| node.id)
+                available
+                    .filter(|node| has_capacity(node) && service.spec.admits(node))
+                    .map(|node| node.id)
             }
             None => choose(
                 &self.nodes,
                 &service.spec,
                 service_load,
                 &self.load,
-                &self.taken,
+                &self.reservations,
                 streak,
                 &self.rejecting,
             ),
         };
         let Some(node) = node else { return false };
         self.load.add(node);
-        self.taken.add(node, task);
+        self.reservations.add(node, task);
         service_load.add(node);
-        let id = (self.fresh)();
+        let id = (self.new_id)();
         let service = service.id;
         let slot_number = slot.number;
         let beside = slot.live().map(|task| task.id).collect();

@@ -91,7 +91,7 @@ impl VersionLimit {
     /// The highest allowed limit.
     pub(crate) const MAX: Self = Self(100);
     /// The limit for a path that has none set. It is the same as in Vault.
-    pub const OF_PATHS: Self = Self(10);
+    pub const PATH_DEFAULT: Self = Self(10);
 
     /// Accepts a limit from 1 to 100.
     pub fn parse(versions: u32) -> Result<Self, VersionLimitError> {
@@ -118,7 +118,7 @@ impl VersionLimit {
 
 /// A secret or a config.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Versioned {
+pub struct Secret {
     pub id: ObjectId,
     pub meta: Meta,
     pub name: SecretName,
@@ -139,7 +139,7 @@ pub struct Versioned {
     pub canary: u8,
 }
 
-impl Versioned {
+impl Secret {
     /// Creates an object whose first version is current.
     pub fn first(id: ObjectId, meta: Meta, name: SecretName, sealed: Sealed, form: Form) -> Self {
         let first = Version { number: 1, created_at: meta.created_at, sealed, form };
@@ -300,7 +300,8 @@ impl Versioned {
     pub(crate) fn drop_old(&mut self, limit: VersionLimit, is_needed: impl Fn(u32) -> bool) {
         let surplus = self.surplus(limit);
         let tags = &self.tags;
-        let is_unused = |number: &u32| !tags.iter().any(|(_, target)| target == *number) && !is_needed(*number);
+        let is_unused =
+            |number: &u32| !tags.iter().any(|(_, target)| target == *number) && !is_needed(*number);
         let numbers = self.versions.iter().map(|version| version.number);
         let old: Vec<u32> = numbers.filter(is_unused).take(surplus).collect();
         self.versions.retain(|version| !old.contains(&version.number));
@@ -331,7 +332,7 @@ pub(crate) fn version_bytes(sealed: &Sealed, form: &Form) -> u64 {
     text_bytes.saturating_add(form.memory_bytes()).saturating_add(100)
 }
 
-impl Named for Versioned {
+impl Named for Secret {
     fn folded(&self) -> Folded {
         self.name.folded()
     }
@@ -360,7 +361,7 @@ mod tests {
     #[test]
     fn object_needs_one_allocation_besides_name_and_value() {
         // Allocator overhead and the `Arc` reference counts bring this to 192 bytes.
-        assert!(size_of::<Versioned>() <= 168, "{} bytes", size_of::<Versioned>());
+        assert!(size_of::<Secret>() <= 168, "{} bytes", size_of::<Secret>());
         let labels = Labels::parse([].into()).unwrap();
         assert_eq!(labels, Labels::default());
         assert!(labels.as_map().is_empty());

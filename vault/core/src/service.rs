@@ -43,7 +43,7 @@ mod word;
 pub use certificate::{
     CERTIFICATES_MAX, CertificateAddress, CertificateGrant, CertificateGrantError, Per,
 };
-pub use change::{ChangeError, needs_root, refuse_endless_job, refuse_stale_pins};
+pub use change::{ChangeError, needs_root, refuse_job_to_service, refuse_stale_pins};
 pub use coffer_pki::workload::{KeyType, Usage};
 pub use container::{
     ContainerError, ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges,
@@ -57,7 +57,7 @@ pub use network::{ACROSS_NODES, Attachment, NETWORK_LABEL, NetworkError};
 pub use placement::{Attribute, Constraint, Placement, PlacementError, Platform, Preference};
 pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
-pub use start::Start;
+pub use start::LaunchSettings;
 pub use target::TargetPathError;
 pub use task_spec::{
     Delivery, Follow, Grant, GrantError, Hostname, Purpose, REGISTRY_AUTH_OF, RawFileOptions,
@@ -66,7 +66,7 @@ pub use task_spec::{
 pub use unnamed::random_service_name;
 pub use update::{Cause, FailureAction, Order, PERMILLE, Progress, Update, UpdateRules};
 pub use variable::VariableError;
-pub use word::Word;
+pub use word::Keyword;
 
 /// The user's desired configuration for a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,8 +129,8 @@ pub enum SpecError {
     Env { position: usize },
     #[error("too many secrets and configs: {count}, the limit is {GRANTS_MAX}")]
     GrantsTooMany { count: usize },
-    #[error("too many replicas: {asked}, the limit is {REPLICAS_MAX}")]
-    ReplicasTooMany { asked: u64 },
+    #[error("too many replicas: {requested}, the limit is {REPLICAS_MAX}")]
+    ReplicasTooMany { requested: u64 },
     #[error("{what} is too long: {secs} s, the limit is {} s", SERVICE_TIME_NS_MAX / 1_000_000_000)]
     TimeTooLong { what: &'static str, secs: u64 },
     #[error("a health check needs a command: --health-cmd COMMAND")]
@@ -208,7 +208,7 @@ impl ServiceSpec {
         self.validate_certificates()?;
         self.validate_durations()?;
         if self.replicas > REPLICAS_MAX {
-            return Err(SpecError::ReplicasTooMany { asked: self.replicas });
+            return Err(SpecError::ReplicasTooMany { requested: self.replicas });
         }
         if [self.update, self.rollback].iter().any(|rules| rules.failures_permille > PERMILLE) {
             return Err(SpecError::FailureRatio);
@@ -297,7 +297,9 @@ impl ServiceSpec {
             ("the health check start interval", health_ns(|health| health.start_interval_ns)),
         ];
         match durations.into_iter().find(|(_, ns)| *ns > SERVICE_TIME_NS_MAX) {
-            Some((field, ns)) => Err(SpecError::TimeTooLong { what: field, secs: ns / 1_000_000_000 }),
+            Some((field, ns)) => {
+                Err(SpecError::TimeTooLong { what: field, secs: ns / 1_000_000_000 })
+            }
             None => Ok(()),
         }
     }
@@ -434,7 +436,7 @@ pub struct Service {
     pub spec_index: u64,
     /// Earlier task specs by log index. A spec is kept while tasks still use it or a rollback could
     /// restore it.
-    pub former: BTreeMap<u64, Arc<TaskSpec>>,
+    pub earlier_specs: BTreeMap<u64, Arc<TaskSpec>>,
     /// The spec that a rollback restores.
     pub previous: Option<Arc<ServiceSpec>>,
     /// The most recent rolling update.
@@ -451,7 +453,7 @@ impl Service {
     /// Estimates the service's memory usage, including its earlier specs.
     pub fn memory_bytes(&self) -> u64 {
         let specs = [&self.spec].into_iter().chain(self.previous.as_deref());
-        let earlier_specs = self.former.values().map(|task| task.memory_bytes());
+        let earlier_specs = self.earlier_specs.values().map(|task| task.memory_bytes());
         specs.map(ServiceSpec::memory_bytes).chain(earlier_specs).fold(0, u64::saturating_add)
     }
 
@@ -463,7 +465,7 @@ impl Service {
             meta,
             spec,
             spec_index: 0,
-            former: earlier_specs,
+            earlier_specs,
             previous: None,
             update: None,
             changed_by: None,
@@ -473,12 +475,16 @@ impl Service {
 
     /// Returns the current or earlier task spec with this index.
     pub fn task_spec(&self, index: u64) -> Option<&Arc<TaskSpec>> {
-        if index == self.spec_index { Some(&self.spec.task) } else { self.former.get(&index) }
+        if index == self.spec_index {
+            Some(&self.spec.task)
+        } else {
+            self.earlier_specs.get(&index)
+        }
     }
 
     /// Returns the current task spec and all earlier ones.
     pub fn task_specs(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
-        std::iter::once(&self.spec.task).chain(self.former.values())
+        std::iter::once(&self.spec.task).chain(self.earlier_specs.values())
     }
 }
 

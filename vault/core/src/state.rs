@@ -31,10 +31,10 @@ use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryOutcome;
 use crate::secret::driver::Driver;
 use crate::secret::trash::Trash;
-use crate::secret::{Class, Meta, VersionRef, Versioned};
+use crate::secret::{Class, Meta, Secret, VersionRef};
 use crate::service::Service;
 use crate::service::task::{Task, TaskState, TaskStatus};
-use crate::state::command::outcome_cache::Requests;
+use crate::state::command::outcome_cache::OutcomeCache;
 use crate::state::command::{
     Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal, TaskChange,
     TaskReport, UseEpoch,
@@ -65,23 +65,23 @@ pub use access::effects::{Effect, Effects, RightChange, Sample};
 pub use access::policy_file::{FactChange, Plan};
 pub use acme::{AcmePlan, AcmeSender};
 pub use builder::StateBuilder;
-pub use cluster::issued_certificates::{Issued, Revoked};
-pub use cluster::join_tokens::Tokens;
+pub use cluster::issued_certificates::{IssuedCertificates, Revoked};
+pub use cluster::join_tokens::JoinTokens;
 pub(crate) use cluster::time::ExpiryMap;
 pub use cluster::time::Revived;
 pub use command::cost::COST_MAX;
-use node::table::Members;
-pub use secret::Values;
-pub use secret::expiry::{ExpiringSecret, ExpiryTroubles};
+use node::table::NodeTable;
+pub use secret::SecretTable;
+pub use secret::expiry::{ExpiringSecret, ExpiryProblems};
 pub use secret::held::{CanaryOrders, Holder};
-pub use secret::holdings::{DeliveryTroubles, Holding, Lag};
+pub use secret::holdings::{DeliveryProblems, Holding, Lag};
 pub use secret::rotation::DueStep;
 pub use secret::spread::{Recipient, RecipientGroup, RecipientStatus};
 pub use secret::transfer::Transfer;
 pub use service::tasks::Tasks;
 use service::volumes::VolumeReports;
 pub use workload::{
-    Blocker, CertificateStatus, CertificateTroubles, TaskCertificatePlan, TaskCertificateState,
+    Blocker, CertificateProblems, CertificateStatus, TaskCertificatePlan, TaskCertificateState,
 };
 
 /// The cluster state that Raft replicates to every manager.
@@ -103,22 +103,22 @@ pub struct State {
     epoch: Epoch,
     /// The requested data key epoch. It is ahead of `epoch` while a requested key rotation has not
     /// yet started.
-    wanted_epoch: Epoch,
+    requested_epoch: Epoch,
     /// The oldest epoch whose data key may still be needed to decrypt a stored value.
     oldest_epoch: Epoch,
     /// The digest of the current epoch's data key, if it was recorded.
     key_digest: Option<KeyDigest>,
     pending_actions: PendingActions,
     cluster: Option<Arc<Cluster>>,
-    nodes: Members,
+    nodes: NodeTable,
     /// The removed nodes, each with the expiry of its last certificate in Unix seconds. An entry is
     /// kept until after that certificate has expired.
     removed: OrdMap<NodeId, u64>,
-    tokens: Tokens,
-    issued: Issued,
+    tokens: JoinTokens,
+    issued: IssuedCertificates,
     trash: Trash,
-    secrets: Values,
-    configs: Values,
+    secrets: SecretTable,
+    configs: SecretTable,
     /// The index of the last entry that deleted one of Consul's keys.
     key_deletion_index: u64,
     /// The driver configuration of each secret whose value comes from a plugin.
@@ -135,7 +135,7 @@ pub struct State {
     granted: OrdSet<(ObjectId, ServiceId)>,
     tasks: Tasks,
     volume_reports: VolumeReports,
-    requests: Requests,
+    requests: OutcomeCache,
     policy: Arc<Policy>,
     workload: Arc<Workload>,
     acme: Arc<Acme>,
@@ -152,18 +152,18 @@ impl Default for State {
             catalog_index: 0,
             delivery_index: 0,
             epoch: Epoch(1),
-            wanted_epoch: Epoch(1),
+            requested_epoch: Epoch(1),
             oldest_epoch: Epoch(1),
             key_digest: None,
             pending_actions: PendingActions::default(),
             cluster: None,
-            nodes: Members::default(),
+            nodes: NodeTable::default(),
             removed: OrdMap::new(),
-            tokens: Tokens::default(),
-            issued: Issued::default(),
+            tokens: JoinTokens::default(),
+            issued: IssuedCertificates::default(),
             trash: Trash::default(),
-            secrets: Values::of(Class::Secret),
-            configs: Values::of(Class::Config),
+            secrets: SecretTable::of(Class::Secret),
+            configs: SecretTable::of(Class::Config),
             key_deletion_index: 0,
             drivers: OrdMap::new(),
             canary_outcomes: OrdMap::new(),
@@ -173,7 +173,7 @@ impl Default for State {
             granted: OrdSet::new(),
             tasks: Tasks::default(),
             volume_reports: VolumeReports::default(),
-            requests: Requests::default(),
+            requests: OutcomeCache::default(),
             policy: Arc::default(),
             workload: Arc::default(),
             acme: Arc::default(),
@@ -237,7 +237,7 @@ impl State {
         let rights = self.rights(command.actor.as_ref(), self.clock);
         let mut attribution =
             command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
-        let cached = command.request.and_then(|id| self.requests.answer(id));
+        let cached = command.request.and_then(|id| self.requests.outcome(id));
         #[cfg(debug_assertions)]
         let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(outcome) = cached {
@@ -252,7 +252,7 @@ impl State {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
         let is_by_root = command.actor.is_some() && rights.is_root();
-        let authorized = self.judge_entry(rights, &command.action);
+        let authorized = self.authorize_entry(rights, &command.action);
         let result = authorized.and_then(|rights| {
             if !is_current_era && command.action.carries_dates() {
                 let text =
@@ -322,11 +322,11 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn want_epoch_after(&mut self, epoch: Epoch) -> Outcome {
+    fn request_epoch_after(&mut self, epoch: Epoch) -> Outcome {
         let next = Epoch(epoch.0.saturating_add(1));
         // Ignore the request if a data key rotation is already in progress.
         if epoch == self.epoch && self.oldest_epoch == self.epoch {
-            self.wanted_epoch = self.wanted_epoch.max(next);
+            self.requested_epoch = self.requested_epoch.max(next);
         }
         Outcome::Done
     }
@@ -346,7 +346,7 @@ impl State {
         let UseEpoch { epoch, digest, fulfils } = next;
         if epoch > self.epoch {
             (self.epoch, self.key_digest) = (epoch, digest);
-            self.wanted_epoch = self.wanted_epoch.max(epoch);
+            self.requested_epoch = self.requested_epoch.max(epoch);
             self.pending_actions.key_changed(&fulfils);
         }
     }
@@ -423,14 +423,19 @@ impl State {
         let NewTask { id, service: service_id, slot, node, attempt, beside } = new;
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
-        let is_valid_slot = if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
+        let is_valid_slot =
+            if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
         // Check whether the slot already has a task. Two managers may both briefly act as the
         // leader and try to fill the same slot.
         let is_filled = self.tasks.of_slot(service_id, slot).any(|task| {
             let is_same_slot = !spec.is_global() || task.node == node;
             is_same_slot && !task.status.state.has_ended() && !beside.contains(&task.id)
         });
-        if !is_valid_slot || is_filled || !self.nodes.contains(&node) || self.tasks.get(id).is_some() {
+        if !is_valid_slot
+            || is_filled
+            || !self.nodes.contains(&node)
+            || self.tasks.get(id).is_some()
+        {
             return None;
         }
         let state = TaskState::Assigned;
@@ -457,7 +462,12 @@ impl State {
         })
     }
 
-    fn report_tasks(&mut self, stamp: &mut Stamp, node: NodeId, reports: Vec<TaskReport>) -> Outcome {
+    fn report_tasks(
+        &mut self,
+        stamp: &mut Stamp,
+        node: NodeId,
+        reports: Vec<TaskReport>,
+    ) -> Outcome {
         for report in reports {
             self.report_task(stamp, node, report);
         }
@@ -469,7 +479,9 @@ impl State {
     fn report_task(&mut self, stamp: &mut Stamp, node: NodeId, report: TaskReport) {
         let TaskReport { task, status, held, seen } = report;
         let existing = self.tasks.get(task).filter(|task| task.node == node);
-        let Some(before) = existing.filter(|task| task.status.state <= status.state) else { return };
+        let Some(before) = existing.filter(|task| task.status.state <= status.state) else {
+            return;
+        };
         let mut after = Task::clone(before);
         if let Some(held) = held.and_then(|held| self.only_granted(before, held)) {
             after.held = held;
@@ -498,7 +510,7 @@ fn not_found(kind: impl Into<ObjectKind>, id: ObjectId) -> Refusal {
     Refusal::NotFound { kind: kind.into(), reference: id.to_string() }
 }
 
-fn no_version(class: Class, object: &Versioned, version: &VersionRef) -> Refusal {
+fn no_version(class: Class, object: &Secret, version: &VersionRef) -> Refusal {
     let name = object.name.clone();
     let version = version.clone();
     Refusal::NoVersion { kind: class.into(), name, version }

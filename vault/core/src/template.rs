@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use crate::id::TaskId;
 use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_MAX};
 use crate::secret::Class;
-use crate::service::task::Facts;
+use crate::service::task::TaskMetadata;
 use parse::Node;
 use run::Run;
 use value::Value;
@@ -145,7 +145,7 @@ impl WorkBudget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject<'a> {
     pub task: TaskId,
-    pub facts: &'a Facts,
+    pub facts: &'a TaskMetadata,
     pub node_id: &'a str,
     pub hostname: &'a str,
     pub os: &'a str,
@@ -183,7 +183,7 @@ impl Template {
         // Charge for the service's labels, because they are copied into the template's input.
         let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
-        Run::of(&self.named, resolver, work).fill(&self.nodes, subject.value())
+        Run::of(&self.named, resolver, work).render(&self.nodes, subject.value())
     }
 }
 

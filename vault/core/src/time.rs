@@ -29,7 +29,8 @@ impl Timestamp {
         let to_u8 = |number: u16| u8::try_from(number).ok();
         let month = Month::try_from(to_u8(month)?).ok()?;
         let date = Date::from_calendar_date(year.into(), month, to_u8(day)?).ok()?;
-        let datetime = date.with_hms(to_u8(hour)?, to_u8(minute)?, to_u8(second)?).ok()?.assume_utc();
+        let datetime =
+            date.with_hms(to_u8(hour)?, to_u8(minute)?, to_u8(second)?).ok()?.assume_utc();
         datetime.unix_timestamp_nanos().try_into().ok().filter(|_| year < 2262).map(Self)
     }
 

@@ -34,7 +34,7 @@ impl TokenBucket {
     }
 
     /// Returns the number of available tokens.
-    pub fn left(mut self, now_secs: u64) -> u64 {
+    pub fn available(mut self, now_secs: u64) -> u64 {
         self.fill(now_secs);
         u64::from(self.rate.burst).saturating_sub(self.spent)
     }

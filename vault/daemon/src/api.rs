@@ -52,7 +52,7 @@ pub use node_port::serve_nodes;
 
 /// The maximum number of concurrent calls on an unauthenticated connection, which can only request
 /// a challenge or log in.
-const STRANGER_STREAMS_MAX: u32 = 2;
+const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 
 /// Serves gRPC and the HTTP APIs on the socket and the API port, until `stop` completes.
 pub(crate) async fn serve(
@@ -85,7 +85,11 @@ pub(crate) async fn serve(
     let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
     // Serve other callers on a separate runtime, so that they cannot starve root's calls, which run
     // on Raft's threads.
-    let logins = daemon.callers.spawn(server(login_incoming, STRANGER_STREAMS_MAX, pending().boxed()));
+    let logins = daemon.callers.spawn(server(
+        login_incoming,
+        UNAUTHENTICATED_STREAMS_MAX,
+        pending().boxed(),
+    ));
     let others = daemon.callers.spawn(server(caller_incoming, streams_max, stop.clone().boxed()));
     // If the task panicked, the panic has already been logged.
     let others = async { others.await.unwrap_or(Ok(())) };
@@ -134,7 +138,7 @@ fn docker(
             [&quotas, &lists].map(|pool| key.map_or_else(unlimited, |key| pool.of(key)));
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
-        let Ok(other_end) = connection.of_docker() else { return };
+        let Ok(other_end) = connection.prepare_http1() else { return };
         let vault = Arc::clone(&vault).handler(peer.clone());
         let calls = calls.clone().map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(peer.clone());
@@ -151,7 +155,7 @@ fn docker(
         let serving = async move {
             tokio::select! {
                 () = coffer_compat_docker::serve(connection, backend) => {}
-                () = other_end.gone() => {}
+                () = other_end.disconnected() => {}
             }
         };
         daemon.spawn_for(key, serving);

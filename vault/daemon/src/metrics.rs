@@ -164,6 +164,9 @@ mod tests {
         }
         assert_eq!(parse_addr("9238"), Err(AddrError::Form));
         let message = parse_addr("0.0.0.0:1").unwrap_err().to_string();
-        assert!(message.contains("not a loopback address") && message.contains("127.0.0.1"), "{message}");
+        assert!(
+            message.contains("not a loopback address") && message.contains("127.0.0.1"),
+            "{message}"
+        );
     }
 }

@@ -48,7 +48,7 @@ use coffer_manager::controllers::timekeeper::Timekeeper;
 use coffer_manager::controllers::trash_expiry::TrashExpiry;
 use coffer_manager::controllers::workload_ca::WorkloadCa;
 use coffer_manager::controllers::{self, data_key_rotation, manager_address};
-use coffer_manager::metrics::Meters;
+use coffer_manager::metrics::Metrics;
 use coffer_manager::recovery::restore::RestoreError;
 use coffer_manager::{
     ClusterInitError, ClusterInitOptions, Limits, LockingError, Manager, ManagerError, ValueError,
@@ -56,7 +56,7 @@ use coffer_manager::{
 };
 use coffer_os::address::AddressError;
 use coffer_os::completion::Completions;
-use coffer_os::cpu_share::Paces;
+use coffer_os::cpu_share::CpuShares;
 use coffer_os::poll_limiter::PollLimiter;
 use coffer_os::side_runtime::{NICE, SideRuntime};
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
@@ -196,7 +196,7 @@ pub use roles::RoleError;
 /// The daemon's shared state.
 pub struct Daemon {
     /// A self-reference for background tasks.
-    own: Weak<Self>,
+    weak_self: Weak<Self>,
     config: Config,
     delivery: Arc<Delivery>,
     logs: Logs,
@@ -204,9 +204,9 @@ pub struct Daemon {
     worker: RwLock<Option<Arc<Worker>>>,
     locked: locked::LockedNode,
     /// The background tasks that run while this node is a manager.
-    running: Mutex<Option<NodePortTask>>,
+    node_port_task: Mutex<Option<NodePortTask>>,
     /// The background tasks that run while this node is a worker.
-    working: Mutex<Option<worker_role::WorkerTask>>,
+    worker_task: Mutex<Option<worker_role::WorkerTask>>,
     /// Runs this node's tasks while it is in a cluster, in either role.
     agent: parking_lot::Mutex<Option<AgentHandle>>,
     /// A lock that serializes role changes such as init, join and leave. A second init waits for
@@ -218,7 +218,7 @@ pub struct Daemon {
     pub(crate) node_runtime: SideRuntime,
     /// Serves all callers except root.
     pub(crate) callers: SideRuntime,
-    pub(crate) paces: Paces,
+    pub(crate) paces: CpuShares,
     /// The runtime for the agent. It has normal priority, because tasks inherit the agent's
     /// priority.
     tasks: SideRuntime,
@@ -230,14 +230,14 @@ pub struct Daemon {
     engine_silent_since: watch::Receiver<Option<Timestamp>>,
     /// Running tasks inherited from a previous daemon. They keep their current files until the
     /// agent adopts them.
-    held: parking_lot::Mutex<Vec<HandedOverTask>>,
+    inherited: parking_lot::Mutex<Vec<HandedOverTask>>,
 }
 
 /// The sources of task output available to this manager.
 #[derive(Clone)]
 pub(crate) struct OutputSources {
     pub manager: Arc<Manager>,
-    pub own: Logs,
+    pub local: Logs,
     pub broker: Arc<Broker>,
 }
 
@@ -255,11 +255,11 @@ impl Daemon {
             daemon.start_worker(worker).await;
             return Ok(daemon);
         }
-        let (manager, is_locked) = match Manager::open(&config.state_dir, config.limits.clone()).await
-        {
-            Err(ManagerError::DiskKey(DiskKeyError::Locked)) => (None, true),
-            opened => (opened?, false),
-        };
+        let (manager, is_locked) =
+            match Manager::open(&config.state_dir, config.limits.clone()).await {
+                Err(ManagerError::DiskKey(DiskKeyError::Locked)) => (None, true),
+                opened => (opened?, false),
+            };
         if is_locked {
             tracing::warn!("this manager is locked. Unlock it with: coffer cluster unlock");
         }
@@ -280,39 +280,39 @@ impl Daemon {
         let inherited = std::mem::take(&mut config.inheritance.tasks);
         let engine_silent_since = monitor_engine(config.engine.clone().map(Engine::at));
         Arc::new_cyclic(|weak_self| Self {
-            own: Weak::clone(weak_self),
+            weak_self: Weak::clone(weak_self),
             config,
             delivery: Arc::new(delivery),
             logs: Logs::default(),
             manager: RwLock::new(None),
             worker: RwLock::new(None),
-            working: Mutex::new(None),
+            worker_task: Mutex::new(None),
             agent: parking_lot::Mutex::new(None),
             locked: locked::LockedNode::new(is_locked),
             role_change: Mutex::new(()),
             turns: Arc::new(PollLimiter::by_cores()),
             node_runtime: SideRuntime::start("cofferd-nodes", NICE),
             callers: SideRuntime::start("cofferd-callers", NICE),
-            paces: Paces::new(SideRuntime::threads()),
+            paces: CpuShares::new(SideRuntime::threads()),
             tasks: SideRuntime::start("cofferd-tasks", 0),
             completions: Completions::default(),
             broker: Arc::default(),
             relay: Arc::default(),
             engine_silent_since,
-            held: parking_lot::Mutex::new(inherited),
-            running: Mutex::new(None),
+            inherited: parking_lot::Mutex::new(inherited),
+            node_port_task: Mutex::new(None),
         })
     }
 
     async fn serving(self: Arc<Self>, manager: Manager) -> Result<Arc<Self>, ManagerError> {
         let port = self.bind_node_port().await;
         let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
-        self.start_found_manager(manager, port).await;
+        self.start_loaded_manager(manager, port).await;
         Ok(self)
     }
 
     /// Starts a manager that was loaded from disk.
-    async fn start_found_manager(&self, manager: Manager, port: NodePort) {
+    async fn start_loaded_manager(&self, manager: Manager, port: NodePort) {
         if let Err(error) = manager.consensus().lead_if_alone().await {
             tracing::warn!(%error, "Raft is not ready yet");
         }
@@ -358,7 +358,7 @@ impl Daemon {
         tokio::spawn(controllers::run(SecretRotation, Arc::clone(&manager)));
         let drivers = SecretDrivers::at(self.config.plugins.clone());
         tokio::spawn(controllers::run(drivers, Arc::clone(&manager)));
-        let checks = controllers::instance_checks::InstanceChecks::avoiding(self.own_ports());
+        let checks = controllers::instance_checks::InstanceChecks::avoiding(self.local_ports());
         tokio::spawn(controllers::run(checks, Arc::clone(&manager)));
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
@@ -366,7 +366,7 @@ impl Daemon {
         tokio::spawn(controllers::run(WorkloadCa, Arc::clone(&manager)));
         tokio::spawn(controllers::run(TrashExpiry, Arc::clone(&manager)));
         tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
-        tokio::spawn(worker_role::run_manager(Weak::clone(&self.own), Arc::clone(&manager)));
+        tokio::spawn(worker_role::run_manager(Weak::clone(&self.weak_self), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(BackupSchedule::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(&manager)));
@@ -381,12 +381,12 @@ impl Daemon {
         let silent_since = self.engine_silent_since.clone();
         tokio::spawn(manager_address::announce(Arc::clone(&manager), description, silent_since));
         let stop = watch::Sender::new(false);
-        self.seat_agent(RoleHandle::Manager(Arc::clone(&manager)));
+        self.set_agent_role(RoleHandle::Manager(Arc::clone(&manager)));
         let tls = Arc::clone(manager.tls());
         let rpc_handler = manager.consensus().rpc_handler();
         *self.manager.write() = Some(manager);
         let mut stopped = stop.subscribe();
-        let Some(daemon) = self.own.upgrade() else { return };
+        let Some(daemon) = self.weak_self.upgrade() else { return };
         let stopped = Box::pin(async move {
             // If the sender was dropped, the daemon is gone.
             stopped.wait_for(|stop| *stop).await.ok();
@@ -398,7 +398,7 @@ impl Daemon {
             }
         };
         let port = tokio::spawn(server);
-        *self.running.lock().await = Some(NodePortTask { stop, port });
+        *self.node_port_task.lock().await = Some(NodePortTask { stop, port });
     }
 
     /// Returns this node's manager, or the reason that there is none.
@@ -432,7 +432,7 @@ impl Daemon {
     }
 
     /// Returns the counters that the metrics are built from.
-    pub fn meters(&self) -> &Arc<Meters> {
+    pub fn meters(&self) -> &Arc<Metrics> {
         &self.config.limits.meters
     }
 
@@ -445,7 +445,7 @@ impl Daemon {
 
     /// Returns the sources of task output.
     pub(crate) fn output(&self, manager: Arc<Manager>) -> OutputSources {
-        OutputSources { manager, own: self.logs.clone(), broker: Arc::clone(&self.broker) }
+        OutputSources { manager, local: self.logs.clone(), broker: Arc::clone(&self.broker) }
     }
 
     /// Creates a cluster with this node as its first manager.
@@ -489,7 +489,7 @@ impl Daemon {
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
         let description = self.manager_description(addr);
-        let options = JoinOptions { remote, token, availability, place: description };
+        let options = JoinOptions { remote, token, availability, description };
         let limits = self.config.limits.clone();
         match join::join(&self.config.state_dir, options, limits).await? {
             JoinedNode::Manager(manager) => {
@@ -525,7 +525,7 @@ impl Daemon {
         manager.settled().await?;
         let (cluster, local) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
-            let secret = manager.open_own(&cluster, kind)?;
+            let secret = manager.open_internal(&cluster, kind)?;
             let secret = secret.expose().try_into().map_err(|_| coffer_core::keys::seal::OpenError);
             let secret = TokenSecret::new(secret.map_err(ValueError::from)?);
             let root = RootDigest::of(&cluster.root_certificate);
@@ -571,7 +571,7 @@ impl Daemon {
 
     /// Stops the manager and closes its files.
     async fn stop_managing(&self, tasks: Tasks) {
-        let Some(running) = self.running.lock().await.take() else { return };
+        let Some(running) = self.node_port_task.lock().await.take() else { return };
         if let Ok(manager) = self.manager()
             && !manager.consensus().is_alone()
         {

@@ -26,7 +26,7 @@ use coffer_os::disk_space::Space;
 use coffer_os::error_chain::chain;
 use coffer_os::oom;
 use coffer_os::rootless::{self, RootlessError};
-use coffer_os::state_dir::{HomeError, RunDir, StateDir};
+use coffer_os::state_dir::{RunDir, StateDir, StateDirError};
 use coffer_os::systemd::{self, READY, STOPPING};
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, supervisor};
@@ -53,7 +53,7 @@ enum StartError {
     #[error("--runner docker requires root: remove --rootless")]
     RootlessEngine,
     #[error(transparent)]
-    Home(#[from] HomeError),
+    Home(#[from] StateDirError),
     #[error("--delivery fuse is not available")]
     NoFuse(#[source] coffer_fusefs::NoFuse),
     #[error("cannot determine the current directory")]
@@ -135,7 +135,7 @@ fn run(args: Args) -> Result<(), StartError> {
     // Keep new files private, regardless of the inherited umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     for shortfall in coffer_memory::harden().shortfalls {
-        tracing::warn!(hint = shortfall.hint, error = %shortfall.source, "{}", shortfall.what);
+        tracing::warn!(hint = shortfall.hint, error = %shortfall.source, "{}", shortfall.problem);
     }
     // Use half the CPUs, leaving the rest for clients. Most of the work is sequential, so more
     // threads would only add handoffs.
@@ -269,7 +269,7 @@ fn config(
     let unlock_command = args.unlock_command(is_rootless).map(Arc::new);
     let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
     let ports = ports.filter(|port| *port != 0).collect();
-    let confiner = Confiner::of_machine(&args.run_dir, args.tasks_memory, ports);
+    let confiner = Confiner::detect(&args.run_dir, args.tasks_memory, ports);
     let task_data_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
     Config {
         confiner,
@@ -391,7 +391,8 @@ impl ShutdownNotifier {
 /// Runs the supervisor. Must be called before any thread is started.
 pub fn supervise() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
-    let parsed = Args::try_parse_from(std::iter::once(OsString::from("cofferd")).chain(args.clone()));
+    let parsed =
+        Args::try_parse_from(std::iter::once(OsString::from("cofferd")).chain(args.clone()));
     let parsed = match parsed {
         Ok(parsed) => parsed,
         Err(error) => {

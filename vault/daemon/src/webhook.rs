@@ -70,7 +70,7 @@ impl Notifier {
         if !self.outbox.needs_check(raft.leader.is_some() && !raft.is_leader, self.secs()) {
             return;
         }
-        let ClusterHealth { view, standing: raft_status, facts, .. } = ClusterHealth::collect(manager).await;
+        let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::collect(manager).await;
         if let Some(webhook) = view.state.webhook() {
             let cluster = manager.membership().cluster;
             let term = term_as_leader(&raft_status);

@@ -128,7 +128,7 @@ impl Local {
     }
 
     /// Sends a request and reads the whole response within a time limit.
-    pub async fn answer(
+    pub async fn fetch(
         &self,
         method: Method,
         path: &str,
@@ -147,7 +147,7 @@ impl Local {
         body: Option<Value>,
     ) -> Result<Value, LocalError> {
         let body = body.map_or_else(String::new, |body| body.to_string());
-        let response = self.answer(method, path, (JSON, body), CALL_TIMEOUT).await?;
+        let response = self.fetch(method, path, (JSON, body), CALL_TIMEOUT).await?;
         Ok(if response.is_empty() { Value::Null } else { serde_json::from_slice(&response)? })
     }
 

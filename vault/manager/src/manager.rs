@@ -70,7 +70,7 @@ use coffer_core::state::command::{Action, Actor, Command, Refusal};
 use coffer_core::template::TemplateError;
 use coffer_memory::GuardError;
 use coffer_os::disk_space::{RESERVE_BYTES, Space};
-use coffer_os::state_dir::HomeError;
+use coffer_os::state_dir::StateDirError;
 use coffer_pki::rotation::Generation;
 use coffer_raft::{Consensus, ConsensusOptions, Freshness, ProposeError, StartError, View};
 use coffer_storage::disk_key::DiskKeyError;
@@ -88,7 +88,7 @@ use controller_status::Controllers;
 use disk_lock::DiskLock;
 use growth::InFlightGrowth;
 use issuer_keys::IssuerKeys;
-use metrics::Meters;
+use metrics::Metrics;
 use node_sessions::Sessions;
 use queue_slots::QueueSlots;
 use rate_limit::RateLimits;
@@ -139,7 +139,7 @@ pub enum ManagerError {
         source: io::Error,
     },
     #[error(transparent)]
-    Home(#[from] HomeError),
+    Home(#[from] StateDirError),
     #[error(transparent)]
     DiskKey(#[from] DiskKeyError),
     #[error(transparent)]
@@ -213,7 +213,7 @@ pub struct Limits {
     pub space: Space,
     pub log: log::Options,
     pub audit: Settings,
-    pub meters: Arc<Meters>,
+    pub meters: Arc<Metrics>,
     pub unlock_command: Option<Arc<unlock_command::UnlockCommand>>,
 }
 
@@ -240,11 +240,11 @@ pub struct Manager {
     space: Space,
     memory_budget: u64,
     prefix_share: u8,
-    under_way: InFlightGrowth,
-    turns: QueueSlots,
+    in_flight: InFlightGrowth,
+    queue_slots: QueueSlots,
     first_reads: reads::FirstReads,
     key_queues: kv::KeyQueues,
-    meters: Arc<Meters>,
+    meters: Arc<Metrics>,
     sessions: Sessions,
     renewals: Mutex<Renewals>,
     rate_limits: RateLimits,
@@ -285,18 +285,18 @@ impl Manager {
 
     /// Starts a manager from files that have already been read.
     pub async fn start(files: Files, limits: Limits) -> Result<Self, ManagerError> {
-        let Files { folder: dir, disk_key, keyring, membership, credentials, peer } = files;
+        let Files { dir, disk_key, keyring, membership, credentials, peer } = files;
         let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
         tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
         dialer.update(|peers| peers.set_joined(peer.joined));
         let io_error = |file| move |source| ManagerError::Io { file, source };
-        let snapshot_dir = dir.folder(SNAPSHOTS).map_err(io_error(SNAPSHOTS))?;
+        let snapshot_dir = dir.subdir(SNAPSHOTS).map_err(io_error(SNAPSHOTS))?;
         let disk_key = Arc::new(disk_key);
         let context = membership.context();
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
-        let mark = MarkFile { folder: Arc::clone(&dir), name: LOG_MARK.to_owned() };
-        let log_location = log::LogLocation { folder: dir.folder(LOG).map_err(io_error(LOG))?, mark };
+        let mark = MarkFile { dir: Arc::clone(&dir), name: LOG_MARK.to_owned() };
+        let log_location = log::LogLocation { dir: dir.subdir(LOG).map_err(io_error(LOG))?, mark };
         let audit = audit::open(&dir, &log_key, limits.audit)?;
         let locking = DiskLock::new(&dir, &disk_key, limits.unlock_command);
         let keys = Arc::new(Keys::new(keyring, dir, disk_key, context));
@@ -311,9 +311,9 @@ impl Manager {
             log_options: limits.log,
             snapshot_folder: snapshot_dir,
             audit: audit.clone(),
-            fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
+            on_fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             disk_timeouts: DiskTimeouts::default(),
-            lost: Box::new(coffer_os::fail_stop::after_disk_lost),
+            on_disk_timeout: Box::new(coffer_os::fail_stop::after_disk_lost),
         })
         .await?;
         let Limits { memory_budget, prefix_share, space, meters, .. } = limits;
@@ -328,8 +328,8 @@ impl Manager {
             space,
             memory_budget,
             prefix_share,
-            under_way: InFlightGrowth::default(),
-            turns: QueueSlots::default(),
+            in_flight: InFlightGrowth::default(),
+            queue_slots: QueueSlots::default(),
             first_reads: reads::FirstReads::default(),
             key_queues: kv::KeyQueues::default(),
             meters,
@@ -362,7 +362,7 @@ impl Manager {
         &self.controllers
     }
 
-    pub fn meters(&self) -> &Meters {
+    pub fn meters(&self) -> &Metrics {
         &self.meters
     }
 
@@ -439,8 +439,8 @@ impl Manager {
         result
     }
 
-    fn require_room(&self) -> Result<(), CallError> {
-        match self.space.short() {
+    fn require_disk_space(&self) -> Result<(), CallError> {
+        match self.space.free_if_low() {
             Some(free) => Err(CallError::DiskFull { free, reserve: RESERVE_BYTES }),
             None => Ok(()),
         }
@@ -448,7 +448,7 @@ impl Manager {
 
     /// Checks that a write would currently be accepted, which needs free disk space and a leader.
     pub async fn require_writable(&self) -> Result<(), CallError> {
-        self.require_room()?;
+        self.require_disk_space()?;
         self.catch_up().await.map(drop)
     }
 
@@ -459,7 +459,7 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         // A follower's own changes, such as its tasks' statuses, must not hold up the cluster.
         if context.actor.is_some() || *self.consensus.leads().borrow() {
-            self.require_room()?;
+            self.require_disk_space()?;
         }
         // The feature level never decreases, so checking against a stale view is safe.
         feature::permit(feature::since(&action), self.consensus.level())?;
@@ -469,7 +469,7 @@ impl Manager {
         let slot = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));
-                Some(self.turns.take(key, cost).await)
+                Some(self.queue_slots.take(key, cost).await)
             }
             None => None,
         };
@@ -509,7 +509,7 @@ impl Manager {
             let now = self.now();
             // This check can be slow, so use a view: locking the state would block new entries.
             let state = self.consensus.view().state;
-            state.judge(&state.rights(actor, now), action, now)
+            state.authorize(&state.rights(actor, now), action, now)
         };
         if context.actor.is_none() || authorize().is_ok() {
             return Ok(());
@@ -539,14 +539,14 @@ impl Manager {
 
     /// Decrypts one of the cluster's internal values, such as a join token. Like `open_version`, it
     /// falls back to the re-encrypted copy if the data key has been destroyed.
-    pub fn open_own(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
-        let opened = self.open_own_as(cluster, kind);
+    pub fn open_internal(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
+        let opened = self.open_internal_from(cluster, kind);
         let Err(ValueError::Epoch { .. }) = opened else { return opened };
         let view = self.consensus.view();
-        view.state.cluster().map_or(opened, |latest| self.open_own_as(latest, kind))
+        view.state.cluster().map_or(opened, |latest| self.open_internal_from(latest, kind))
     }
 
-    fn open_own_as(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
+    fn open_internal_from(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
         let sealed = cluster.sealed(kind).ok_or(ValueError::Open(OpenError))?;
         self.open_plain(&Cluster::seal_context(cluster.id, kind), sealed)
     }

@@ -11,7 +11,7 @@ use crate::manager::{
 };
 
 /// Returns the gRPC status for a rejected command.
-pub fn of_refusal(refusal: &Refusal) -> Status {
+pub fn refusal_status(refusal: &Refusal) -> Status {
     let code = code_of(refusal);
     let text = match refusal {
         // Swarm uses a different message for duplicate service names than for duplicate secret
@@ -36,7 +36,7 @@ impl From<TimeError> for Status {
     }
 }
 
-fn of_propose(error: &ProposeError) -> Status {
+fn propose_status(error: &ProposeError) -> Status {
     let code = match error {
         ProposeError::NoLeader
         | ProposeError::Busy
@@ -50,10 +50,10 @@ fn of_propose(error: &ProposeError) -> Status {
 }
 
 /// Returns the gRPC status for a failed call.
-pub fn of_manager_call(error: &CallError) -> Status {
+pub fn call_error_status(error: &CallError) -> Status {
     match error {
-        CallError::Refused(refusal) => of_refusal(refusal),
-        CallError::Propose(error) => of_propose(error),
+        CallError::Refused(refusal) => refusal_status(refusal),
+        CallError::Propose(error) => propose_status(error),
         CallError::NoRoom(_) | CallError::DiskFull { .. } => {
             Status::new(Code::ResourceExhausted, error.to_string())
         }
@@ -71,7 +71,7 @@ pub fn of_manager_call(error: &CallError) -> Status {
 
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
-        of_manager_call(&error)
+        call_error_status(&error)
     }
 }
 

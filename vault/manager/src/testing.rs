@@ -4,7 +4,7 @@ use std::path::Path;
 
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
-use coffer_testkit::TestFolder;
+use coffer_testkit::TestDir;
 
 use crate::manager::{ClusterInitOptions, Limits, Manager, init_cluster};
 
@@ -25,7 +25,7 @@ pub(crate) fn limits(path: &Path) -> Limits {
 }
 
 /// Creates a cluster with a single manager.
-pub(crate) async fn manager(dir: &TestFolder) -> Manager {
+pub(crate) async fn manager(dir: &TestDir) -> Manager {
     let options = ClusterInitOptions {
         hostname: "h".into(),
         addr: "192.0.2.1:2377".into(),

@@ -38,13 +38,19 @@ pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
 pub fn close_ports(cgroup: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
     let hooks = [BIND.map(|hook| (hook, to_bind)), CONNECT.map(|hook| (hook, to_connect))];
     for (hook, ports) in hooks.into_iter().flatten() {
-        let program = load(&refusing(ports), hook)?;
-        let [cgroup_fd, program_fd] = [cgroup.as_raw_fd(), program.as_raw_fd()].map(i32::cast_unsigned);
+        let program = load(&port_filter(ports), hook)?;
+        let [cgroup_fd, program_fd] =
+            [cgroup.as_raw_fd(), program.as_raw_fd()].map(i32::cast_unsigned);
         let attributes = [cgroup_fd, program_fd, hook, BPF_F_ALLOW_MULTI];
         // SAFETY: the kernel only reads these four integers, which form the start of its `union
         // bpf_attr`. Both descriptors are open.
         checked(unsafe {
-            libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attributes.as_ptr(), size_of_val(&attributes))
+            libc::syscall(
+                libc::SYS_bpf,
+                BPF_PROG_ATTACH,
+                attributes.as_ptr(),
+                size_of_val(&attributes),
+            )
         })?;
     }
     Ok(())
@@ -75,7 +81,7 @@ struct Load {
 
 /// Builds a program that rejects these ports: `r0 = 1; r2 = port; for p in ports { if r2 == p { r0
 /// = 0 } }; return r0`.
-fn refusing(ports: &[u16]) -> Vec<Instruction> {
+fn port_filter(ports: &[u16]) -> Vec<Instruction> {
     let instruction = |code, (target, source): (u8, u8), offset, constant| {
         let registers = if cfg!(target_endian = "little") {
             target | source << 4

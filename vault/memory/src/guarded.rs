@@ -42,7 +42,7 @@ pub struct GuardError {
 /// Secret bytes in guarded pages. The type deliberately has no `Debug`, `Clone` or comparison.
 pub struct Guarded {
     /// Always `Some` until the value is dropped.
-    room: Option<Allocation>,
+    allocation: Option<Allocation>,
     len: usize,
 }
 
@@ -102,7 +102,7 @@ impl Guarded {
         let allocation = Allocation::take(len).map_err(|source| GuardError { len, source })?;
         let bytes = allocation.bytes();
         // Construct the guard first, so that partial contents are wiped if `fill` panics.
-        let guarded = Self { room: Some(allocation), len };
+        let guarded = Self { allocation: Some(allocation), len };
         // SAFETY: the allocation has at least `len` readable, writable, zeroed bytes, and we have
         // exclusive access.
         fill(unsafe { std::slice::from_raw_parts_mut(bytes, len) });
@@ -111,7 +111,7 @@ impl Guarded {
 
     /// Returns the secret bytes.
     pub fn expose(&self) -> &[u8] {
-        let Some(allocation) = &self.room else { return &[] };
+        let Some(allocation) = &self.allocation else { return &[] };
         // SAFETY: `filled` initialized these `len` bytes, and they live as long as `self`.
         unsafe { std::slice::from_raw_parts(allocation.bytes(), self.len) }
     }
@@ -128,17 +128,17 @@ impl Guarded {
 
     /// Returns `false` if the kernel refused to lock the pages.
     pub fn is_locked(&self) -> bool {
-        self.room.as_ref().is_some_and(|allocation| allocation.pages().locked)
+        self.allocation.as_ref().is_some_and(|allocation| allocation.pages().locked)
     }
 }
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        let Some(allocation) = self.room.take() else { return };
+        let Some(allocation) = self.allocation.take() else { return };
         // SAFETY: we own these `len` writable bytes, and no others were ever written.
         unsafe { wipe(allocation.bytes(), self.len) };
         match allocation {
-            Allocation::Own(pages) => pages.give_back(),
+            Allocation::Own(pages) => pages.recycle(),
             Allocation::Shared(slot) => {
                 free_slots().entry(slot_bytes(self.len)).or_default().push(slot);
             }
@@ -222,7 +222,7 @@ impl Pages {
     }
 
     /// Caches a single-page mapping for reuse, unless the cache is full.
-    fn give_back(self) {
+    fn recycle(self) {
         if self.locked && self.body() == page_bytes() {
             let mut spares = spares();
             if spares.len() < SPARES_MAX {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     /// Allocates a one-page value and asserts that its memory was zeroed.
-    fn on_zeros() -> Guarded {
+    fn allocate_zeroed() -> Guarded {
         let fill = |bytes: &mut [u8]| {
             assert!(bytes.iter().all(|byte| *byte == 0));
             bytes.fill(0x5a);
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn reused_pages_are_zeroed_and_the_cache_is_bounded() {
         for _ in 0..3 {
-            let values: Vec<_> = (0..SPARES_MAX + 3).map(|_| on_zeros()).collect();
+            let values: Vec<_> = (0..SPARES_MAX + 3).map(|_| allocate_zeroed()).collect();
             drop(values);
             assert!(spares().len() <= SPARES_MAX);
         }

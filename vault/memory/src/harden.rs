@@ -7,7 +7,7 @@ use std::io;
 #[derive(Debug)]
 pub struct Shortfall {
     /// A description of the problem, for the log.
-    pub what: &'static str,
+    pub problem: &'static str,
     /// Advice for the operator.
     pub hint: &'static str,
     /// The error from the kernel.
@@ -28,20 +28,20 @@ pub fn harden() -> Hardening {
     // SAFETY: the pointer refers to a local value that outlives the call.
     let core = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const zero_limit) };
     let core = Shortfall {
-        what: "core dumps could not be turned off",
+        problem: "core dumps could not be turned off",
         hint: "start the daemon with a core limit of 0",
         source: os_error(core),
     };
     // SAFETY: the call takes no pointers.
     let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     let dumpable = Shortfall {
-        what: "other processes of the same user can read this process's memory",
+        problem: "other processes of the same user can read this process's memory",
         hint: "run the daemon as a dedicated user",
         source: os_error(dumpable),
     };
     let is_locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
     let lock = Shortfall {
-        what: "memory cannot be locked, so keys might be swapped",
+        problem: "memory cannot be locked, so keys might be swapped",
         hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
         source: if is_locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
     };
@@ -67,7 +67,7 @@ mod tests {
         let core = limits.lines().find(|line| line.starts_with("Max core file size")).unwrap();
         assert!(core.split_whitespace().nth(4) == Some("0"), "{core}");
         for shortfall in hardening.shortfalls {
-            assert_ne!(shortfall.what, "core dumps could not be turned off");
+            assert_ne!(shortfall.problem, "core dumps could not be turned off");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 /// Creates a secret memory file containing `bytes`, which must not be empty.
-pub fn make(bytes: &[u8]) -> io::Result<OwnedFd> {
+pub fn create(bytes: &[u8]) -> io::Result<OwnedFd> {
     // SAFETY: the call takes no pointers.
     let raw_fd = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
     let raw_fd = libc::c_int::try_from(raw_fd).unwrap_or(-1);
@@ -79,11 +79,11 @@ mod tests {
     fn contents_are_readable_through_a_duplicated_descriptor() {
         for len in [1, 4_096, 100_000] {
             let bytes = vec![0x5a; len];
-            let file = make(&bytes).expect("the kernel should have secretmem.enable=1");
+            let file = create(&bytes).expect("the kernel should have secretmem.enable=1");
             let duplicate = file.try_clone().unwrap();
             drop(file);
             assert!(read(duplicate.as_fd(), |contents| contents == bytes).unwrap(), "{len}");
         }
-        assert!(make(&[]).is_err());
+        assert!(create(&[]).is_err());
     }
 }

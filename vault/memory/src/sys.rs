@@ -280,7 +280,14 @@ pub fn make_mount_read_only(mount: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the descriptor is open for the whole call. The path and attributes are read-only
     // constants, and the size matches the attributes.
     checked(unsafe {
-        libc::syscall(libc::SYS_mount_setattr, mount.as_raw_fd(), empty_path, flags, attributes, size)
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            mount.as_raw_fd(),
+            empty_path,
+            flags,
+            attributes,
+            size,
+        )
     })
 }
 

@@ -44,7 +44,8 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
         let start = unsafe { block.add(head + first * page_size) };
         // SAFETY: the range is page-aligned and mapped, and the output buffer has one byte per
         // page.
-        let status = unsafe { libc::mincore(start.cast(), count * page_size, residency.as_mut_ptr()) };
+        let status =
+            unsafe { libc::mincore(start.cast(), count * page_size, residency.as_mut_ptr()) };
         for (index, flags) in residency.iter().take(count).enumerate() {
             if status != 0 || flags & 1 == 1 {
                 // SAFETY: this is one of the pages in the range above.

@@ -14,7 +14,10 @@ fn values_beyond_the_mapping_limit_stay_separate_and_wiped() {
     for _ in 0..2 {
         let values: Vec<_> = (0..70_000).map(value).collect();
         assert!(
-            values.iter().zip(0_u32..).all(|(guarded, number)| guarded.expose() == number.to_le_bytes())
+            values
+                .iter()
+                .zip(0_u32..)
+                .all(|(guarded, number)| guarded.expose() == number.to_le_bytes())
         );
         assert!(std::fs::read_to_string("/proc/self/maps").unwrap().lines().count() < 20_000);
     }

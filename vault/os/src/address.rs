@@ -19,7 +19,7 @@ pub enum AddressError {
         "advertise address must be an IP address or a network interface of this machine, with an optional port, not \"{0}\""
     )]
     NotAnAddress(String),
-    #[error("interface {name} has the addresses {}: specify the one that other nodes can reach", listed(.addresses))]
+    #[error("interface {name} has the addresses {}: specify the one that other nodes can reach", join_addresses(.addresses))]
     Several { name: String, addresses: Vec<IpAddr> },
     #[error("advertise address must be reachable by other nodes, not \"{0}\"")]
     Unspecified(String),
@@ -35,7 +35,7 @@ pub enum AddressError {
     NotFound,
 }
 
-fn listed(addresses: &[IpAddr]) -> String {
+fn join_addresses(addresses: &[IpAddr]) -> String {
     addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" and ")
 }
 
@@ -49,7 +49,8 @@ pub fn advertised(
 ) -> Result<SocketAddr, AddressError> {
     let port = if listen.port() == 0 { PORT } else { listen.port() };
     if !requested.is_empty() {
-        return parse(requested, port).or_else(|error| of_interface(requested, port)?.ok_or(error));
+        return parse(requested, port)
+            .or_else(|error| resolve_interface(requested, port)?.ok_or(error));
     }
     if let Some(configured) = configured {
         return Ok(configured);
@@ -57,8 +58,8 @@ pub fn advertised(
     if !listen.ip().is_unspecified() {
         return Ok(SocketAddr::new(listen.ip(), port));
     }
-    let detected =
-        own_ip().or_else(|| only_ip(getifaddrs().into_iter().flatten().filter_map(named_ip)));
+    let detected = default_route_ip()
+        .or_else(|| only_ip(getifaddrs().into_iter().flatten().filter_map(named_ip)));
     detected.map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
 }
 
@@ -71,7 +72,7 @@ pub fn listen_override(
     match require_listener(requested, configured) {
         Err(_) if configured == DEFAULT_LISTEN => match socket_address(requested, PORT) {
             Some(address) => Ok(address),
-            None => of_interface(requested, PORT)?
+            None => resolve_interface(requested, PORT)?
                 .ok_or_else(|| AddressError::NotAListenAddress(requested.to_owned())),
         }
         .map(Some),
@@ -87,7 +88,8 @@ pub fn require_listener(requested: &str, listen: SocketAddr) -> Result<(), Addre
         return Ok(());
     }
     let port = if listen.port() == 0 { PORT } else { listen.port() };
-    let candidates = socket_address(requested, port).map_or_else(|| interface(requested, port), |address| vec![address]);
+    let candidates = socket_address(requested, port)
+        .map_or_else(|| interface(requested, port), |address| vec![address]);
     let is_same = |address: &SocketAddr| {
         let is_wildcard = address.ip().is_unspecified() && listen.ip().is_unspecified();
         address.port() == port && (is_wildcard || address.ip() == listen.ip())
@@ -127,15 +129,16 @@ fn interface(text: &str, port: u16) -> Vec<SocketAddr> {
     // Treat a failure to list the interfaces as an empty list.
     let entries = getifaddrs().into_iter().flatten().filter(|entry| entry.interface_name == name);
     let addresses = entries.filter_map(|entry| address_of(&entry.address?));
-    let mut addresses: Vec<SocketAddr> =
-        addresses.map(|address| SocketAddr::new(address.ip(), explicit_port.unwrap_or(port))).collect();
+    let mut addresses: Vec<SocketAddr> = addresses
+        .map(|address| SocketAddr::new(address.ip(), explicit_port.unwrap_or(port)))
+        .collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
     addresses
 }
 
 /// Resolves `eth0` or `eth0:PORT`. Returns `None` if the interface does not exist or has no
 /// address.
-fn of_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, AddressError> {
+fn resolve_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, AddressError> {
     let mut addresses = interface(text, port);
     if let Some(first) = addresses.first().copied() {
         addresses.retain(|address| address.is_ipv4() == first.is_ipv4());
@@ -168,7 +171,7 @@ pub fn is_local(ip: IpAddr) -> bool {
 }
 
 /// Returns the default route's source address. Connecting a UDP socket sends no packets.
-fn own_ip() -> Option<IpAddr> {
+fn default_route_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     // This address is reserved for documentation, so it uses the default route but belongs to no
     // host.
@@ -203,8 +206,9 @@ mod tests {
             ("eth1", "10.0.1.1"),
         ];
         for (count, expected) in [(2, None), (3, Some("10.0.0.1")), (4, None)] {
-            let subset =
-                interfaces[..count].iter().map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()));
+            let subset = interfaces[..count]
+                .iter()
+                .map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()));
             assert_eq!(only_ip(subset), expected.map(|ip| ip.parse().unwrap()), "{count}");
         }
     }
@@ -249,9 +253,13 @@ mod tests {
         ] {
             let result = require_listener(requested, listen.parse().unwrap());
             let message = result.err().map(|error| error.to_string());
-            let hint = suggested.map(|suggested| format!("start cofferd with --listen-addr {suggested}"));
+            let hint =
+                suggested.map(|suggested| format!("start cofferd with --listen-addr {suggested}"));
             assert_eq!(message.is_some(), hint.is_some(), "{requested} at {listen}: {message:?}");
-            assert!(message.unwrap_or_default().ends_with(&hint.unwrap_or_default()), "{requested}");
+            assert!(
+                message.unwrap_or_default().ends_with(&hint.unwrap_or_default()),
+                "{requested}"
+            );
         }
     }
 

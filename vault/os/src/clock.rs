@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use coffer_core::cluster::clocks::ClockOffset;
-use coffer_core::cluster::stamp::{Reading, Stamper, Times};
+use coffer_core::cluster::stamp::{ClockReading, Stamper, Times};
 use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
@@ -13,7 +13,8 @@ use super::simulation;
 /// Returns the current time.
 #[expect(clippy::disallowed_methods, reason = "this is the only place that reads the system clock")]
 pub fn now() -> Timestamp {
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
+    let since_epoch =
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
     Timestamp::from_nanos(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
 }
 
@@ -33,8 +34,8 @@ fn steady_ns() -> u64 {
     secs.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
-fn reading() -> Reading {
-    Reading { wall: now(), steady_ns: steady_ns() }
+fn reading() -> ClockReading {
+    ClockReading { wall: now(), steady_ns: steady_ns() }
 }
 
 /// A manager's [`Stamper`], supplied with this machine's clocks.
@@ -48,7 +49,7 @@ impl Stamps {
 
     /// Records the era and the timestamp of the newest applied entry.
     pub fn observe(&self, era: u32, applied: Timestamp) {
-        self.0.lock().observe(era, Reading { wall: applied, steady_ns: steady_ns() });
+        self.0.lock().observe(era, ClockReading { wall: applied, steady_ns: steady_ns() });
     }
 
     /// Sets the voters' Raft IDs. `local` is this manager's.
@@ -59,7 +60,7 @@ impl Stamps {
     /// Records the time that another manager read during a `round_trip` that has just ended.
     pub fn record_peer(&self, raft_id: u64, time: Timestamp, round_trip: Duration) {
         let error_ns = u64::try_from(round_trip.as_nanos().div_ceil(2)).unwrap_or(u64::MAX);
-        let reading = Reading { wall: time.plus(error_ns), steady_ns: steady_ns() };
+        let reading = ClockReading { wall: time.plus(error_ns), steady_ns: steady_ns() };
         self.0.lock().record_peer(raft_id, reading, error_ns);
     }
 

@@ -34,7 +34,7 @@ const FEW_HANDLES: usize = 256;
 const SHORT_STEP: Duration = Duration::from_micros(500);
 
 /// The CPU accounts of callers that have calls in progress or are marked as slow.
-pub struct Paces {
+pub struct CpuShares {
     by_caller: PerKey<LimitKey, Mutex<Account>>,
     /// The number of threads that the callers share.
     threads: u32,
@@ -48,7 +48,7 @@ struct Account {
     running: u32,
     /// The queue for the caller's waiting steps. If each had its own timer, every step would wake
     /// all the others.
-    line: Arc<Semaphore>,
+    queue: Arc<Semaphore>,
 }
 
 impl Account {
@@ -63,8 +63,8 @@ impl Account {
 }
 
 /// Waits until this step is first in the caller's queue and is allowed to start.
-async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
-    let queue = Arc::clone(&account.lock().line);
+async fn wait_in_queue(account: Arc<Mutex<Account>>, threads: u32) {
+    let queue = Arc::clone(&account.lock().queue);
     let _permit = queue.acquire().await;
     let blocked_until = || account.lock().blocked_until(threads);
     while let Some(until) = blocked_until() {
@@ -73,26 +73,30 @@ async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
 }
 
 /// A handle that polls one call or stream within its caller's CPU share.
-pub struct Pace {
+pub struct CpuShare {
     account: Arc<Mutex<Account>>,
     threads: u32,
     /// The task that waits in the caller's queue. It is a separate task so that a stream that is
     /// not being polled does not block the queue.
-    rest: Option<JoinHandle<()>>,
+    waiter: Option<JoinHandle<()>>,
 }
 
-impl Paces {
+impl CpuShares {
     pub fn new(threads: usize) -> Self {
         Self { by_caller: PerKey::default(), threads: u32::try_from(threads).unwrap_or(1) }
     }
 
-    pub fn of(&self, key: LimitKey) -> Pace {
+    pub fn of(&self, key: LimitKey) -> CpuShare {
         let new_account = || {
             let paid_at = Instant::now();
             let queue = Arc::new(Semaphore::new(1));
-            Mutex::new(Account { paid_at, is_slow: false, running: 0, line: queue })
+            Mutex::new(Account { paid_at, is_slow: false, running: 0, queue })
         };
-        Pace { account: self.by_caller.of(key, new_account), threads: self.threads, rest: None }
+        CpuShare {
+            account: self.by_caller.of(key, new_account),
+            threads: self.threads,
+            waiter: None,
+        }
     }
 }
 
@@ -111,7 +115,7 @@ fn price(elapsed: Duration, cpu: Duration, handles: usize) -> Duration {
     (if is_light { cpu } else { elapsed }) * 4 / 3
 }
 
-impl Pace {
+impl CpuShare {
     /// Runs a future, charging each poll to the caller's CPU share.
     pub async fn run<T>(mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
@@ -144,9 +148,9 @@ impl Pace {
     /// Waits until a step may begin, and returns whether the caller is slow.
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         loop {
-            let waited = self.rest.as_mut().map(|task| Pin::new(task).poll(context));
+            let waited = self.waiter.as_mut().map(|task| Pin::new(task).poll(context));
             let waited = ready!(waited.unwrap_or(Poll::Ready(Ok(()))));
-            self.rest = None;
+            self.waiter = None;
             if waited.is_err() {
                 // The runtime is shutting down.
                 return Poll::Pending;
@@ -158,7 +162,8 @@ impl Pace {
                 return Poll::Ready(account.is_slow);
             }
             drop(account);
-            self.rest = Some(tokio::spawn(wait_in_line(Arc::clone(&self.account), self.threads)));
+            self.waiter =
+                Some(tokio::spawn(wait_in_queue(Arc::clone(&self.account), self.threads)));
         }
     }
 
@@ -166,8 +171,11 @@ impl Pace {
     fn pay(&self, start: Instant, cpu_before: Duration) {
         let elapsed = start.elapsed();
         // Reading the CPU time is a system call, so skip it where it can make little difference.
-        let cpu =
-            if elapsed < SHORT_STEP / 2 { elapsed } else { thread_cpu_time().saturating_sub(cpu_before) };
+        let cpu = if elapsed < SHORT_STEP / 2 {
+            elapsed
+        } else {
+            thread_cpu_time().saturating_sub(cpu_before)
+        };
         let is_long = cpu >= LONG_STEP;
         let mut account = self.account.lock();
         account.running -= 1;
@@ -202,7 +210,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_caller_is_moved_off_the_shared_thread() {
-        let paces = Paces::new(1);
+        let paces = CpuShares::new(1);
         tokio::spawn(paces.of(LimitKey::User(1)).run(async { spin(LONG_STEP) })).await.unwrap();
         // This step only finishes after another caller's step has run.
         let other = paces.of(LimitKey::User(2));
@@ -225,7 +233,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_steps_are_not_all_woken_at_once() {
-        let paces = Paces::new(1);
+        let paces = CpuShares::new(1);
         let polls = Arc::new(AtomicUsize::new(0));
         let start = |_| tokio::spawn(count_polls(paces.of(LimitKey::User(1)), Arc::clone(&polls)));
         futures_util::future::join_all((0..100).map(start)).await;
@@ -233,7 +241,7 @@ mod tests {
         assert!(polls < 1_000, "{polls} polls");
     }
 
-    async fn count_polls(mut pace: Pace, polls: Arc<AtomicUsize>) {
+    async fn count_polls(mut pace: CpuShare, polls: Arc<AtomicUsize>) {
         let polled = std::future::poll_fn(|context| {
             polls.fetch_add(1, Ordering::Relaxed);
             pace.poll(context, sleep_step)
@@ -248,7 +256,7 @@ mod tests {
 
     #[tokio::test]
     async fn busy_caller_does_not_starve_another() {
-        let paces = Paces::new(1);
+        let paces = CpuShares::new(1);
         let completed = Arc::new(AtomicUsize::new(0));
         let call = async |completed: Arc<AtomicUsize>| {
             std::thread::sleep(5 * BURST);
@@ -257,7 +265,8 @@ mod tests {
         for _ in 0..100 {
             tokio::spawn(paces.of(LimitKey::User(1)).run(call(Arc::clone(&completed))));
         }
-        let other = paces.of(LimitKey::User(2)).run(async move { completed.load(Ordering::Relaxed) });
+        let other =
+            paces.of(LimitKey::User(2)).run(async move { completed.load(Ordering::Relaxed) });
         let before = tokio::spawn(other).await.unwrap();
         assert!(before < 100, "it ran after {before} calls");
     }

@@ -58,7 +58,7 @@ impl Space {
     }
 
     /// Returns the number of free bytes if it is below the reserve.
-    pub fn short(&self) -> Option<u64> {
+    pub fn free_if_low(&self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed)).filter(|free| *free < RESERVE_BYTES)
     }
 }

@@ -40,6 +40,7 @@ pub fn hostname() -> String {
     }
     let uname = rustix::system::uname();
     let sanitize = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '-' };
-    let name: String = uname.nodename().to_bytes().iter().take(HOST_BYTES_MAX).map(sanitize).collect();
+    let name: String =
+        uname.nodename().to_bytes().iter().take(HOST_BYTES_MAX).map(sanitize).collect();
     if name.is_empty() { "localhost".to_owned() } else { name }
 }

@@ -27,8 +27,9 @@ pub fn of(pid: Option<i32>, uid: u32) -> Option<Arc<str>> {
 }
 
 fn sudo_uid(environment: &[u8]) -> Option<u32> {
-    let value =
-        environment.split(|byte| *byte == 0).find_map(|variable| variable.strip_prefix(b"SUDO_UID="))?;
+    let value = environment
+        .split(|byte| *byte == 0)
+        .find_map(|variable| variable.strip_prefix(b"SUDO_UID="))?;
     str::from_utf8(value).ok()?.parse().ok()
 }
 

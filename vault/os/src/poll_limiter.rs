@@ -25,7 +25,7 @@ impl PollLimiter {
     }
 
     /// Runs a future, acquiring a permit for each poll.
-    pub async fn take<T>(&self, work: impl Future<Output = T>) -> T {
+    pub async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
             let permit = self.0.acquire().await;
@@ -68,16 +68,16 @@ mod tests {
             steps.set(steps.get() + 1);
         };
         let permit = limiter.0.acquire().await.unwrap();
-        let mut work = pin!(limiter.take(two_steps));
+        let mut work = pin!(limiter.run(two_steps));
         assert!(timeout(Duration::from_millis(1), work.as_mut()).await.is_err());
         assert_eq!(steps.get(), 0, "the future ran without a permit");
         drop(permit);
         work.await;
         assert_eq!(steps.get(), 2);
         // A future that stays pending does not hold a permit.
-        let mut pending = pin!(limiter.take(std::future::pending::<()>()));
+        let mut pending = pin!(limiter.run(std::future::pending::<()>()));
         assert!(timeout(Duration::from_millis(1), pending.as_mut()).await.is_err());
-        let other = limiter.take(sleep(Duration::from_millis(1)));
+        let other = limiter.run(sleep(Duration::from_millis(1)));
         timeout(Duration::from_secs(10), other).await.unwrap();
     }
 }

@@ -98,6 +98,9 @@ mod tests {
         };
         let (_, default_nice) = thread_info();
         let (thread, nice) = runtime.spawn(async move { thread_info() }).await.unwrap();
-        assert_eq!((thread.as_deref(), nice), (Some("cofferd-nodes"), (default_nice + NICE).min(19)));
+        assert_eq!(
+            (thread.as_deref(), nice),
+            (Some("cofferd-nodes"), (default_nice + NICE).min(19))
+        );
     }
 }

@@ -19,7 +19,7 @@ const LOCK: &str = "lock";
 
 /// An error for a state directory that is unsafe or unusable.
 #[derive(Debug, thiserror::Error)]
-pub enum HomeError {
+pub enum StateDirError {
     #[error("cannot {call} {}", path.display())]
     Io {
         call: &'static str,
@@ -59,23 +59,31 @@ pub struct StateDir {
 
 impl StateDir {
     /// Creates the directory if needed, checks its permissions and locks it.
-    pub fn take(path: &Path) -> Result<Self, HomeError> {
-        let io_error = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
+    pub fn take(path: &Path) -> Result<Self, StateDirError> {
+        let io_error =
+            |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             result => result.map_err(io_error("create the state directory"))?,
         }
         let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
         if !metadata.is_dir() {
-            return Err(HomeError::NotADirectory { path: path.to_owned(), flag: "--state-dir" });
+            return Err(StateDirError::NotADirectory {
+                path: path.to_owned(),
+                flag: "--state-dir",
+            });
         }
         let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
-            return Err(HomeError::Open { path: path.to_owned(), mode });
+            return Err(StateDirError::Open { path: path.to_owned(), mode });
         }
         let user = rustix::process::geteuid().as_raw();
         if metadata.uid() != user {
-            return Err(HomeError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
+            return Err(StateDirError::Owner {
+                path: path.to_owned(),
+                owner: metadata.uid(),
+                user,
+            });
         }
         Ok(Self { path: path.to_owned(), _lock: lock(path)? })
     }
@@ -87,26 +95,28 @@ impl StateDir {
 }
 
 /// Reads a key file, provided that no other user could have read or written it.
-pub fn read_closed(path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
+pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
     let io_error =
-        |call| move |source: io::Error| HomeError::Io { call, path: path.to_owned(), source };
+        |call| move |source: io::Error| StateDirError::Io { call, path: path.to_owned(), source };
     // The path could be a symlink or a FIFO, so do not follow links and do not block.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
-        Err(rustix::io::Errno::LOOP) => return Err(HomeError::NotAFile { path: path.to_owned() }),
+        Err(rustix::io::Errno::LOOP) => {
+            return Err(StateDirError::NotAFile { path: path.to_owned() });
+        }
         opened => fs::File::from(opened.map_err(|error| io_error("open")(error.into()))?),
     };
     let metadata = file.metadata().map_err(io_error("inspect"))?;
     if !metadata.is_file() {
-        return Err(HomeError::NotAFile { path: path.to_owned() });
+        return Err(StateDirError::NotAFile { path: path.to_owned() });
     }
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(HomeError::OpenFile { path: path.to_owned(), mode });
+        return Err(StateDirError::OpenFile { path: path.to_owned(), mode });
     }
     let user = rustix::process::geteuid().as_raw();
     if metadata.uid() != user {
-        return Err(HomeError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
+        return Err(StateDirError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
     }
     let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.saturating_add(1)));
@@ -114,11 +124,11 @@ pub fn read_closed(path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
     Ok(bytes)
 }
 
-fn lock(directory: &Path) -> Result<fs::File, HomeError> {
+fn lock(directory: &Path) -> Result<fs::File, StateDirError> {
     let path = directory.join(LOCK);
     let io_error = |call| {
         let path = path.clone();
-        move |source: rustix::io::Errno| HomeError::Io { call, path, source: source.into() }
+        move |source: rustix::io::Errno| StateDirError::Io { call, path, source: source.into() }
     };
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let mode = Mode::RUSR | Mode::WUSR;
@@ -127,7 +137,7 @@ fn lock(directory: &Path) -> Result<fs::File, HomeError> {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let pid = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-            return Err(HomeError::Held { path: directory.to_owned(), pid });
+            return Err(StateDirError::Held { path: directory.to_owned(), pid });
         }
         Err(other) => return Err(io_error("lock")(other)),
     }
@@ -136,7 +146,7 @@ fn lock(directory: &Path) -> Result<fs::File, HomeError> {
     let written = file
         .set_len(0)
         .and_then(|()| std::os::unix::fs::FileExt::write_all_at(&file, pid.as_bytes(), 0));
-    written.map_err(|source| HomeError::Io { call: "write", path, source })?;
+    written.map_err(|source| StateDirError::Io { call: "write", path, source })?;
     Ok(file)
 }
 
@@ -152,19 +162,24 @@ pub struct RunDir {
 impl RunDir {
     /// Creates the directory if needed and sets its mode. A rootless daemon's directory is private
     /// to its user.
-    pub fn take(path: &Path, is_rootless: bool) -> Result<Self, HomeError> {
-        let io_error = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
+    pub fn take(path: &Path, is_rootless: bool) -> Result<Self, StateDirError> {
+        let io_error =
+            |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             result => result.map_err(io_error("create the run directory"))?,
         }
         let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
         if !metadata.is_dir() {
-            return Err(HomeError::NotADirectory { path: path.to_owned(), flag: "--run-dir" });
+            return Err(StateDirError::NotADirectory { path: path.to_owned(), flag: "--run-dir" });
         }
         let user = rustix::process::geteuid().as_raw();
         if metadata.uid() != user {
-            return Err(HomeError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
+            return Err(StateDirError::Owner {
+                path: path.to_owned(),
+                owner: metadata.uid(),
+                user,
+            });
         }
         // The group's ID is not mapped in a user namespace, so it cannot be assigned.
         let groups = fs::read_to_string(GROUPS).unwrap_or_default();
@@ -211,17 +226,18 @@ impl RunDir {
         self.path.join("credentials.sock")
     }
 
-    fn open_to_group(&self) -> Result<(), HomeError> {
+    fn open_to_group(&self) -> Result<(), StateDirError> {
         self.set_access(&self.path, if self.group.is_some() { 0o710 } else { 0o700 })
     }
 
     /// Gives the group access to the socket, which must already exist.
-    pub fn open_socket_to_group(&self) -> Result<(), HomeError> {
+    pub fn open_socket_to_group(&self) -> Result<(), StateDirError> {
         self.set_access(&self.socket(), if self.group.is_some() { 0o660 } else { 0o600 })
     }
 
-    fn set_access(&self, path: &Path, mode: u32) -> Result<(), HomeError> {
-        let io_error = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
+    fn set_access(&self, path: &Path, mode: u32) -> Result<(), StateDirError> {
+        let io_error =
+            |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
         if let Some(group) = self.group {
             std::os::unix::fs::chown(path, None, Some(group))
                 .map_err(io_error("change the group of"))?;
@@ -247,13 +263,13 @@ mod tests {
     // Covers case 36 in docs/attacks.md.
     #[test]
     fn state_directory_accessible_to_others_is_rejected() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("state");
         fs::create_dir(&path).unwrap();
         for mode in [0o755, 0o710, 0o701, 0o770] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             match StateDir::take(&path).err() {
-                Some(HomeError::Open { mode: actual, .. }) => assert_eq!(actual, mode),
+                Some(StateDirError::Open { mode: actual, .. }) => assert_eq!(actual, mode),
                 other => panic!("mode {mode:o}: {other:?}"),
             }
         }
@@ -263,12 +279,12 @@ mod tests {
 
     #[test]
     fn state_directory_lock_is_exclusive() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("state");
         let first = StateDir::take(&path).ok().unwrap();
         let pid = Some(std::process::id());
         match StateDir::take(&path).err() {
-            Some(HomeError::Held { pid: actual, .. }) => assert_eq!(actual, pid),
+            Some(StateDirError::Held { pid: actual, .. }) => assert_eq!(actual, pid),
             other => panic!("{other:?}"),
         }
         drop(first);
@@ -278,21 +294,21 @@ mod tests {
     // Covers case 36 in docs/attacks.md.
     #[test]
     fn key_file_must_be_private_and_not_a_symlink() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("key");
         let link = dir.path().join("link");
         fs::write(&path, "key").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         for mode in [0o600, 0o400] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(read_closed(&path).unwrap().as_slice(), b"key");
+            assert_eq!(read_private(&path).unwrap().as_slice(), b"key");
         }
-        assert!(matches!(read_closed(&link), Err(HomeError::NotAFile { .. })));
-        assert!(matches!(read_closed(dir.path()), Err(HomeError::NotAFile { .. })));
+        assert!(matches!(read_private(&link), Err(StateDirError::NotAFile { .. })));
+        assert!(matches!(read_private(dir.path()), Err(StateDirError::NotAFile { .. })));
         for mode in [0o644, 0o640, 0o602, 0o666, 0o700 | 0o010] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            match read_closed(&path).err() {
-                Some(HomeError::OpenFile { mode: actual, .. }) => assert_eq!(actual, mode),
+            match read_private(&path).err() {
+                Some(StateDirError::OpenFile { mode: actual, .. }) => assert_eq!(actual, mode),
                 other => panic!("mode {mode:o}: {other:?}"),
             }
         }
@@ -301,7 +317,7 @@ mod tests {
     // Covers case 36 in docs/attacks.md.
     #[test]
     fn symlink_or_file_is_rejected_as_state_directory() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let real = dir.path().join("real");
         let link = dir.path().join("link");
         fs::DirBuilder::new().mode(0o700).create(&real).unwrap();
@@ -311,7 +327,7 @@ mod tests {
         for path in [link, file] {
             let error = StateDir::take(&path).err().unwrap();
             let is_expected =
-                matches!(error, HomeError::NotADirectory { .. } | HomeError::Io { .. });
+                matches!(error, StateDirError::NotADirectory { .. } | StateDirError::Io { .. });
             assert!(is_expected, "{error}");
         }
     }

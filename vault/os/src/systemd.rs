@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn notification_reaches_the_socket() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("notify");
         let systemd = UnixDatagram::bind(&path).unwrap();
         notify(Some(path.as_os_str()), READY);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use coffer_core::id::ClusterId;
 use coffer_core::keys::seal::DataKey;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_storage::folder::Folder;
+use coffer_storage::dir::Dir;
 
 use super::CodecError;
 use super::machine::{View, ViewRestorer, push_records, write_snapshot};
@@ -46,7 +46,7 @@ impl View {
     /// Writes the view as a snapshot to an empty directory, so that consensus can start from it.
     pub fn write_snapshot(
         &self,
-        dir: Arc<dyn Folder>,
+        dir: Arc<dyn Dir>,
         key: DataKey<'_>,
         cluster: ClusterId,
     ) -> io::Result<()> {

@@ -53,7 +53,7 @@ impl QueuedProposal {
 pub(super) struct ProposalBatcher {
     queue: mpsc::Sender<QueuedProposal>,
     /// The number of proposals awaiting a response.
-    open: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 }
 
 /// A guard that decrements the in-flight count on drop, even if the caller is canceled.
@@ -71,13 +71,13 @@ impl ProposalBatcher {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let pending = Arc::new(AtomicUsize::new(0));
         tokio::spawn(submit_batches(raft, receiver, Arc::clone(&pending)));
-        Self { queue, open: pending }
+        Self { queue, in_flight: pending }
     }
 
     /// Submits a proposal and waits until it is applied or rejected.
     pub(super) async fn write(&self, proposal: Proposal) -> Result<WriteResult, RaftStopped> {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        let _guard = InFlightGuard(&self.open);
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        let _guard = InFlightGuard(&self.in_flight);
         let (responder, response) = ProgressResponder::complete_only();
         self.queue.send(QueuedProposal { proposal, responder }).await.map_err(|_| RaftStopped)?;
         response.await.map_err(|_| RaftStopped)

@@ -101,7 +101,11 @@ fn level_to(level: Level) -> u32 {
 fn level_from(stored: u32, version: &str, supported: Level) -> Result<Level, CodecError> {
     let required = Level(stored).max(Level::FIRST);
     if required > supported {
-        return Err(CodecError::NewerLevel { needed: required, known: supported, version: version.to_owned() });
+        return Err(CodecError::NewerLevel {
+            needed: required,
+            known: supported,
+            version: version.to_owned(),
+        });
     }
     Ok(required)
 }
@@ -120,7 +124,7 @@ fn digest_from(bytes: &[u8]) -> Result<Option<KeyDigest>, CodecError> {
 }
 
 /// Unwraps a required field.
-fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+fn required<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { field })
 }
 
@@ -140,7 +144,7 @@ pub(super) fn encode_payload(payload: &Payload) -> Vec<u8> {
 
 /// Decodes an entry's payload.
 pub(super) fn decode_payload(bytes: impl Buf) -> Result<Payload, CodecError> {
-    decode_payload_up_to(Level::known(), bytes)
+    decode_payload_up_to(Level::max_supported(), bytes)
 }
 
 /// Like `decode_payload`, but acts as a build that supports feature levels only up to `supported`.
@@ -175,7 +179,7 @@ pub(super) fn membership_to(membership: &Membership) -> stored::Membership {
 pub(super) fn membership_from(
     membership: Option<stored::Membership>,
 ) -> Result<Membership, CodecError> {
-    let membership = needed("membership", membership)?;
+    let membership = required("membership", membership)?;
     let configs = membership.configs.into_iter();
     let configs = configs.map(|set| set.ids.into_iter().collect::<BTreeSet<_>>()).collect();
     let members = membership.members.into_iter().map(|(id, member)| {

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use coffer_core::time::Timestamp;
 use coffer_os::simulation;
-use coffer_storage::folder::{self, Folder};
+use coffer_storage::dir::{self, Dir};
 use openraft::{Raft, RaftLogReader};
 use tonic::Status;
 
@@ -23,7 +23,7 @@ pub(crate) const CONFLICT_FILE: &str = "conflict";
 
 /// Whether this manager has found a conflict.
 pub(crate) struct Conflict {
-    folder: Arc<dyn Folder>,
+    folder: Arc<dyn Dir>,
     /// The last index that this manager had committed when it found the conflict.
     index: OnceLock<u64>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct LeaderLog<'a> {
 
 impl Conflict {
     /// Reads the record of an earlier conflict from the cluster's directory.
-    pub(crate) fn load(dir: Arc<dyn Folder>) -> io::Result<Self> {
+    pub(crate) fn load(dir: Arc<dyn Dir>) -> io::Result<Self> {
         let index = match dir.read(CONFLICT_FILE) {
             Ok(text) => OnceLock::from(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
@@ -65,7 +65,8 @@ impl Conflict {
         log: &LogStore,
         leader: LeaderLog<'_>,
     ) -> Result<(), Status> {
-        let is_continuation = log.committed().is_none_or(|committed| leader.plainly_continues(committed));
+        let is_continuation =
+            log.committed().is_none_or(|committed| leader.plainly_continues(committed));
         if (!is_continuation || leader.reuses_ids(log))
             && let Some(committed) = Box::pin(leader.contradicted(raft, log)).await
         {
@@ -85,7 +86,7 @@ impl Conflict {
         );
         let dir = Arc::clone(&self.folder);
         let text = format!("{index}\n");
-        let write = move || folder::replace(dir.as_ref(), CONFLICT_FILE, text.as_bytes());
+        let write = move || dir::replace(dir.as_ref(), CONFLICT_FILE, text.as_bytes());
         if let Err(error) = simulation::blocking(write).await.flatten() {
             tracing::error!(%error, "cannot record the conflict on disk");
         }
@@ -203,7 +204,11 @@ mod tests {
             (id(2, 5), None, false),
             (id(4, 5), None, true),
         ] {
-            assert_eq!(contradicts(leader_entry, id(3, 10), local), expected, "{leader_entry} {local:?}");
+            assert_eq!(
+                contradicts(leader_entry, id(3, 10), local),
+                expected,
+                "{leader_entry} {local:?}"
+            );
         }
     }
 }

@@ -19,7 +19,7 @@ use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_os::clock::Stamps;
 use coffer_os::entropy;
-use coffer_storage::folder::Folder;
+use coffer_storage::dir::Dir;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, Fault, LogKey, Renewal, TornTail, WriterHooks};
 use coffer_storage::watch::{DiskState, DiskTimeouts, DiskWatch, Pulse};
@@ -63,15 +63,15 @@ pub struct ConsensusOptions {
     pub log_key: LogKey,
     pub log_location: log::LogLocation,
     pub log_options: log::Options,
-    pub snapshot_folder: Arc<dyn Folder>,
+    pub snapshot_folder: Arc<dyn Dir>,
     /// Notified of each applied client command.
     pub audit: Audit,
     /// Called once if the disk fails. Nothing is acknowledged after that.
-    pub fault: Box<dyn FnOnce(Fault) + Send>,
+    pub on_fault: Box<dyn FnOnce(Fault) + Send>,
     /// The timeouts for disk operations.
     pub disk_timeouts: DiskTimeouts,
     /// Called once if a write or flush times out.
-    pub lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
+    pub on_disk_timeout: Box<dyn FnOnce(&'static str, Duration) + Send>,
 }
 
 impl ConsensusOptions {
@@ -163,27 +163,28 @@ impl Consensus {
         let events = machine.events();
         let stamps = Arc::clone(&machine.stamps);
         let digests = machine.digests.clone();
-        let conflict = Conflict::load(Arc::clone(&options.log_location.mark.folder));
+        let conflict = Conflict::load(Arc::clone(&options.log_location.mark.dir));
         let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
         let entropy = Box::new(entropy::random::<32>);
         let pulse = Pulse::default();
-        let hooks = WriterHooks { entropy, fault: options.fault, pulse };
+        let hooks = WriterHooks { entropy, fault: options.on_fault, pulse };
         let location = options.log_location;
         let log_options = options.log_options;
-        let opened = open_log(location, options.log_key, log_options, hooks, machine.applied_index())?;
+        let opened =
+            open_log(location, options.log_key, log_options, hooks, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         let store = log.clone();
         if let Some(applied) = &views.borrow().applied {
             log.vote_at_least(applied);
         }
         pulses.push(("log", log.pulse()));
-        let disk = DiskWatch::start(pulses, options.disk_timeouts, options.lost);
+        let disk = DiskWatch::start(pulses, options.disk_timeouts, options.on_disk_timeout);
         let disk = disk.map_err(StartError::Watch)?;
         let mut config = config(&options.cluster).map_err(StartError::Raft)?;
         config.enable_elect = conflict.index().is_none();
         let config = Arc::new(config);
         let peers = Peers {
-            own: local,
+            envelope: local,
             dialer: options.dialer,
             keys: Arc::clone(&keys),
             conflict: Arc::clone(&conflict),
@@ -210,7 +211,7 @@ impl Consensus {
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
             batcher: batcher.clone(),
-            own: local,
+            envelope: local,
             snapshots: snapshot_dir,
             keys,
             stamps: Arc::clone(&stamps),
@@ -386,7 +387,13 @@ impl Consensus {
         // membership entry, which lists only the cluster's first manager.
         let local_id = *self.raft.node_id();
         let is_alone = self.raft.with_raft_state(move |state| {
-            state.membership_state.effective().membership().nodes().map(|(id, _)| *id).eq([local_id])
+            state
+                .membership_state
+                .effective()
+                .membership()
+                .nodes()
+                .map(|(id, _)| *id)
+                .eq([local_id])
         });
         match is_alone.await {
             Ok(true) => self.lead().await,
@@ -455,7 +462,10 @@ impl Consensus {
             Freshness::AtLeast(min_index) if min_index > self.applied_index() => {
                 let reached =
                     Box::pin(timeout_at(call_deadline(), self.wait_until_applied(min_index))).await;
-                let behind_error = |_| ProposeError::Behind { index: self.view().state.index(), wanted: min_index };
+                let behind_error = |_| ProposeError::Behind {
+                    index: self.view().state.index(),
+                    wanted: min_index,
+                };
                 reached.map_err(behind_error)?.map_err(|RaftStopped| ProposeError::Stopped)?;
             }
             Freshness::AtLeast(_) | Freshness::Own => {}
@@ -635,7 +645,9 @@ impl Consensus {
     /// Purges the log entries covered by the newest snapshot, except for the last one.
     pub async fn purge_behind_snapshot(&self) -> Result<(), ProposeError> {
         let snapshot = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index());
-        let Some(purge_index) = snapshot.and_then(|index| index.checked_sub(1)) else { return Ok(()) };
+        let Some(purge_index) = snapshot.and_then(|index| index.checked_sub(1)) else {
+            return Ok(());
+        };
         self.raft.trigger().purge_log(purge_index).await.map_err(|_| ProposeError::Stopped)
     }
 

@@ -12,10 +12,10 @@ use tokio::sync::watch;
 /// An error returned when the requested events have been evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "events up to index {gone} are no longer available: list the objects again, and resume from the list's index"
+    "events up to index {evicted_index} are no longer available: list the objects again, and resume from the list's index"
 )]
 pub struct EventsGone {
-    pub gone: u64,
+    pub evicted_index: u64,
 }
 
 /// A watcher's position in the event stream.
@@ -40,14 +40,14 @@ struct Ring {
     /// The total size of the events' text.
     text_bytes: usize,
     /// The index up to which events may be missing from the buffer.
-    gone: u64,
+    evicted_index: u64,
     /// The time of the newest event that may be missing from the buffer.
-    gone_at: Timestamp,
+    evicted_at: Timestamp,
 }
 
 impl Ring {
     fn after(index: u64, timestamp: Timestamp) -> Self {
-        Self { events: VecDeque::new(), text_bytes: 0, gone: index, gone_at: timestamp }
+        Self { events: VecDeque::new(), text_bytes: 0, evicted_index: index, evicted_at: timestamp }
     }
 }
 
@@ -76,7 +76,7 @@ impl Events {
             // Events that share an index are evicted together.
             let oldest = ring.events.front().map(|event| (event.index, event.at));
             let Some((oldest, timestamp)) = oldest else { break };
-            (ring.gone, ring.gone_at) = (oldest, timestamp);
+            (ring.evicted_index, ring.evicted_at) = (oldest, timestamp);
             while let Some(event) = ring.events.pop_front_if(|event| event.index == oldest) {
                 ring.text_bytes -= event.text_bytes();
             }
@@ -98,12 +98,12 @@ impl Events {
 
     /// Returns the oldest index that a watcher can resume from.
     pub fn oldest(&self) -> u64 {
-        self.ring.lock().gone
+        self.ring.lock().evicted_index
     }
 
     /// Returns the time of the newest event that may be missing from the buffer.
     pub fn forgotten_until(&self) -> Timestamp {
-        self.ring.lock().gone_at
+        self.ring.lock().evicted_at
     }
 
     /// Returns up to `limit` events after `cursor`, in order, and the position to resume from.
@@ -113,11 +113,12 @@ impl Events {
         limit: usize,
     ) -> Result<(Vec<Event>, EventCursor), EventsGone> {
         let ring = self.ring.lock();
-        if cursor.index < ring.gone {
-            return Err(EventsGone { gone: ring.gone });
+        if cursor.index < ring.evicted_index {
+            return Err(EventsGone { evicted_index: ring.evicted_index });
         }
         let position_after = |index| ring.events.partition_point(|event| event.index <= index);
-        let start = position_after(cursor.index).saturating_add(cursor.delivered).min(ring.events.len());
+        let start =
+            position_after(cursor.index).saturating_add(cursor.delivered).min(ring.events.len());
         let events: Vec<_> = ring.events.range(start..).take(limit).cloned().collect();
         let end = start.saturating_add(events.len());
         let Some(last) = events.last().map(|event| event.index) else {
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(indexes(&events, 10, 100), [11, 13, 13]);
         assert_eq!(indexes(&events, 11, 100), [13, 13]);
         assert_eq!(indexes(&events, 13, 100), [0_u64; 0]);
-        assert_eq!(events.since(EventCursor::after(9), 100), Err(EventsGone { gone: 10 }));
+        assert_eq!(events.since(EventCursor::after(9), 100), Err(EventsGone { evicted_index: 10 }));
     }
 
     // Covers case 50 in docs/attacks.md.
@@ -206,7 +207,7 @@ mod tests {
         for index in 1..=count {
             events.push(index, vec![Event { at: Timestamp::from_nanos(index), ..event(index) }]);
         }
-        assert_eq!(events.since(EventCursor::after(0), 1), Err(EventsGone { gone: 5 }));
+        assert_eq!(events.since(EventCursor::after(0), 1), Err(EventsGone { evicted_index: 5 }));
         assert_eq!(indexes(&events, 5, 1), [6]);
         assert_eq!(events.forgotten_until(), Timestamp::from_nanos(5));
         events.restart(count, Timestamp::from_nanos(count));

@@ -58,7 +58,7 @@ fn snapshot_every(state_bytes: u64) -> u64 {
 /// one.
 async fn is_damaged(snapshot: SnapshotFile, reason: &str, peers: &Peers) -> bool {
     let ring = peers.keys.ring();
-    let cluster = peers.own.cluster;
+    let cluster = peers.envelope.cluster;
     let verify =
         move || read_view(&snapshot.name, snapshot.folder.as_ref(), &ring, cluster).map(drop);
     let Err(error) = simulation::blocking_or_never(verify).await else {
@@ -129,7 +129,11 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
             (metrics.snapshot.map(|id| id.index()), metrics.purged.map(|id| id.index()))
         };
         let max_purge = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
-        let purge_index = if is_long { max_purge } else { max_purge.min(log.before_last(KEEP_BYTES).unwrap_or(0)) };
+        let purge_index = if is_long {
+            max_purge
+        } else {
+            max_purge.min(log.before_last(KEEP_BYTES).unwrap_or(0))
+        };
         // Only ever raise the purge index. Raft may defer a purge while a manager is lagging, and
         // must not be given a lower index in the meantime.
         if purge_index > requested_purge.max(purged.unwrap_or(0)) {

@@ -60,7 +60,10 @@ pub(super) async fn step_down_on_disk_hang(
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && leads(&raft) {
             let candidates = candidates(&raft, &followers, &[]);
             let next = successor(&candidates);
-            if next.and_then(|next| next.fitness).is_some_and(|fitness| !fitness.has_responsive_disk) {
+            if next
+                .and_then(|next| next.fitness)
+                .is_some_and(|fitness| !fitness.has_responsive_disk)
+            {
                 // No voter would do better.
                 sleep(RETRY_DELAY).await;
             } else if !hand_over(&raft, next).await {

@@ -11,7 +11,7 @@ use coffer_core::keys::seal::{DataKey, Epoch};
 use coffer_core::node::peer_set::MemberList;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{Bug, on};
-use coffer_core::secret::Versioned;
+use coffer_core::secret::Secret;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
 use coffer_core::state::event::{Change, Event};
 use coffer_core::state::{COST_MAX, State, StateBuilder};
@@ -19,7 +19,7 @@ use coffer_os::clock::Stamps;
 use coffer_os::{entropy, simulation};
 use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
-use coffer_storage::folder::{self, FileReader, Folder};
+use coffer_storage::dir::{self, Dir, FileReader};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::Position;
@@ -63,23 +63,23 @@ pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Snaps
 /// A snapshot file, either written locally or received from another manager.
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
-    pub folder: Arc<dyn Folder>,
+    pub folder: Arc<dyn Dir>,
     pub name: String,
     /// A guard that removes the temporary file of a received snapshot when it is dropped.
     pub draft: Option<Arc<DraftFile>>,
     /// The view decoded from a received snapshot. Boxed to keep Raft's message type small.
-    pub read: Option<Box<View>>,
+    pub view: Option<Box<View>>,
 }
 
 /// A temporary file that is removed when its last owner is dropped. Raft may still read a received
 /// snapshot after the RPC that delivered it has finished.
 pub(crate) struct DraftFile {
-    folder: Arc<dyn Folder>,
+    folder: Arc<dyn Dir>,
     name: String,
 }
 
 impl DraftFile {
-    pub(crate) fn new(dir: &Arc<dyn Folder>, name: String) -> Arc<Self> {
+    pub(crate) fn new(dir: &Arc<dyn Dir>, name: String) -> Arc<Self> {
         Arc::new(Self { folder: Arc::clone(dir), name })
     }
 
@@ -102,7 +102,7 @@ impl fmt::Debug for SnapshotFile {
 
 /// The directory, keys and other context needed to write snapshots.
 pub(super) struct SnapshotContext {
-    pub folder: Arc<dyn Folder>,
+    pub folder: Arc<dyn Dir>,
     pub keys: Arc<Keys>,
     pub audit: Audit,
     pub cluster: ClusterId,
@@ -163,7 +163,8 @@ impl Machine {
             view =
                 read_view(&name, context.folder.as_ref(), &context.keys.ring(), context.cluster)?;
             let dir = Arc::clone(&context.folder);
-            snapshot = Some((view.meta(), SnapshotFile { folder: dir, name, draft: None, read: None }));
+            snapshot =
+                Some((view.meta(), SnapshotFile { folder: dir, name, draft: None, view: None }));
         }
         let events = Events::after(view.state.index(), view.state.clock());
         let stamps = Arc::<Stamps>::default();
@@ -204,8 +205,9 @@ impl Machine {
         }
         let mut next = self.published.borrow().clone();
         let mut moved_effects = std::mem::take(effects);
-        let applied =
-            simulation::blocking(move || (next.apply(entry, &mut moved_effects), next, moved_effects));
+        let applied = simulation::blocking(move || {
+            (next.apply(entry, &mut moved_effects), next, moved_effects)
+        });
         let (outcome, mut view, moved_effects) = applied.await?;
         *effects = moved_effects;
         self.published.send_if_modified(|published| {
@@ -288,7 +290,7 @@ impl View {
     /// the data key epochs, the unlock key version, and the pending actions.
     fn watched(&self) -> ([u64; 3], [Epoch; 3], u32, PendingActions) {
         let state = &self.state;
-        let epochs = [state.wanted_epoch(), state.epoch(), state.oldest_epoch()];
+        let epochs = [state.requested_epoch(), state.epoch(), state.oldest_epoch()];
         let indexes = [state.workload_index(), state.delivery_index(), state.catalog_index()];
         (indexes, epochs, state.lock_version(), state.pending_actions())
     }
@@ -336,16 +338,18 @@ impl View {
         // Ending a canary has no caller, so the record counts toward the audit quota of the user
         // who started the canary.
         let canary_id = touched.first().filter(|_| actor.is_none());
-        let author = canary_id.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
+        let author =
+            canary_id.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
-        let canary = changes.find(|change| change.what == Change::CANARY);
+        let canary = changes.find(|change| change.attribute == Change::CANARY);
         let needs_audit = !issued.is_empty() || canary.is_some() || attribution.is_some();
         if let Some(actor) = actor.or_else(|| needs_audit.then_some(Actor::CLUSTER)) {
-            let active_version = |object: &Versioned| object.canary_version().unwrap_or_else(|| object.current());
+            let active_version =
+                |object: &Secret| object.canary_version().unwrap_or_else(|| object.current());
             let version_of = |id: &ObjectId| self.state.any_value(*id).map_or(0, active_version);
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
                 touched.iter().map(version_of).collect()
@@ -435,7 +439,8 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
-        let SnapshotFile { folder: dir, name: received_name, draft: _draft, read: decoded } = snapshot;
+        let SnapshotFile { folder: dir, name: received_name, draft: _draft, view: decoded } =
+            snapshot;
         let ring = self.context.keys.ring();
         let cluster = self.context.cluster;
         let reread = || read_view(&received_name, dir.as_ref(), &ring, cluster);
@@ -445,10 +450,10 @@ impl RaftStateMachine<Types> for Machine {
         }
         let name = snapshot_name(&view);
         // Make the file durable under its final name before anything relies on it.
-        folder::replace(self.context.folder.as_ref(), &name, &dir.read(&received_name)?)?;
+        dir::replace(self.context.folder.as_ref(), &name, &dir.read(&received_name)?)?;
         let dir = Arc::clone(&self.context.folder);
         *self.newest.lock() =
-            Some((meta.clone(), SnapshotFile { folder: dir, name, draft: None, read: None }));
+            Some((meta.clone(), SnapshotFile { folder: dir, name, draft: None, view: None }));
         let index = view.state.index();
         let timestamp = view.state.clock();
         view.report_time(&self.stamps);
@@ -479,7 +484,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let name = simulation::blocking(move || write_view(&view, &context)).await??;
         let dir = Arc::clone(&self.context.folder);
         let meta = self.view.meta();
-        let snapshot = SnapshotFile { folder: dir, name, draft: None, read: None };
+        let snapshot = SnapshotFile { folder: dir, name, draft: None, view: None };
         *self.newest.lock() = Some((meta.clone(), snapshot.clone()));
         Ok(Snapshot { meta, snapshot })
     }
@@ -512,7 +517,7 @@ pub(super) fn write_view(view: &View, context: &SnapshotContext) -> io::Result<S
 /// Writes a view to a snapshot file, and returns the file name.
 pub(super) fn write_snapshot(
     view: &View,
-    dir: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     key: DataKey<'_>,
     cluster: ClusterId,
 ) -> io::Result<String> {
@@ -574,7 +579,7 @@ fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
 /// Reads a snapshot. Fails if it is incomplete or any record is invalid.
 pub(crate) fn read_view(
     name: &str,
-    dir: &dyn Folder,
+    dir: &dyn Dir,
     ring: &Keyring,
     cluster: ClusterId,
 ) -> Result<View, RestoreError> {

@@ -311,7 +311,8 @@ fn joint_membership(
     voters: &BTreeSet<u64>,
 ) -> Result<Option<Membership>, MemberChangeError> {
     let [before] = current.get_joint_config().as_slice() else { return Ok(None) };
-    let members: BTreeMap<_, _> = current.nodes().map(|(id, member)| (*id, member.clone())).collect();
+    let members: BTreeMap<_, _> =
+        current.nodes().map(|(id, member)| (*id, member.clone())).collect();
     let joint = Membership::new(vec![before.clone(), voters.clone()], members);
     joint.map(Some).map_err(|error| MemberChangeError::Failed(error.to_string()))
 }

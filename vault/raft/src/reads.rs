@@ -47,7 +47,7 @@ pub(super) struct Reads(mpsc::Sender<ReadWaiter>);
 impl Reads {
     pub(super) fn start(raft: Raft<Types, Machine>, peers: Peers) -> Self {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(answer(raft, peers, receiver));
+        tokio::spawn(serve_reads(raft, peers, receiver));
         Self(sender)
     }
 
@@ -64,7 +64,11 @@ impl Reads {
 
 /// Serves readers with one request at a time. Readers that arrive during a request wait for the
 /// next one.
-async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut readers: mpsc::Receiver<ReadWaiter>) {
+async fn serve_reads(
+    raft: Raft<Types, Machine>,
+    peers: Peers,
+    mut readers: mpsc::Receiver<ReadWaiter>,
+) {
     let mut waiting = Vec::new();
     while readers.recv_many(&mut waiting, WAITING_MAX).await > 0 {
         let read_target = find_read_target(&raft, &peers).await;

@@ -13,7 +13,7 @@ use coffer_core::node::seat::SeatChange;
 use coffer_core::state::command::{Action, ClusterAction, Command, NodeAction, Outcome};
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
-use coffer_storage::folder::Folder;
+use coffer_storage::dir::Dir;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, WriterHooks};
 use coffer_storage::watch::Pulse;
@@ -32,7 +32,7 @@ pub struct Store {
     pub log_key: LogKey,
     pub log_location: log::LogLocation,
     pub log_options: log::Options,
-    pub snapshot_folder: Arc<dyn Folder>,
+    pub snapshot_dir: Arc<dyn Dir>,
     pub audit: Audit,
 }
 
@@ -51,10 +51,8 @@ pub struct SalvagedState {
 impl Store {
     /// Reads the newest snapshot and all of the log.
     pub async fn salvage(self) -> Result<SalvagedState, StartError> {
-        let Self { cluster, keys, log_key, log_location, log_options, snapshot_folder, audit } =
-            self;
-        let context =
-            SnapshotContext { folder: snapshot_folder, keys, audit: audit.clone(), cluster };
+        let Self { cluster, keys, log_key, log_location, log_options, snapshot_dir, audit } = self;
+        let context = SnapshotContext { folder: snapshot_dir, keys, audit: audit.clone(), cluster };
         let machine = Machine::restore(context)?;
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
@@ -125,7 +123,8 @@ impl SalvagedState {
         raft_id: u64,
         key: KeyPin,
     ) -> Result<(), StartError> {
-        let unlisted_error = || io::Error::other("this manager's log does not list it as a manager");
+        let unlisted_error =
+            || io::Error::other("this manager's log does not list it as a manager");
         let manager = self.fence_others(id, raft_id, key);
         let membership = sole_voter(manager.ok_or_else(|| StartError::Salvage(unlisted_error()))?);
         // Reusing the last log ID for the new membership is safe, because the other managers will
@@ -136,9 +135,9 @@ impl SalvagedState {
             .unwrap_or_else(|| LogId::new(LeaderId { term: 0, node_id: raft_id }, 0));
         self.view.applied = Some(last_id);
         self.view.membership = StoredMembership::new(Some(last_id), membership);
-        let Store { cluster, keys, log_key, log_location, log_options, snapshot_folder, audit } =
+        let Store { cluster, keys, log_key, log_location, log_options, snapshot_dir, audit } =
             target;
-        let context = SnapshotContext { folder: snapshot_folder, keys, audit, cluster };
+        let context = SnapshotContext { folder: snapshot_dir, keys, audit, cluster };
         let view = self.view;
         let written = tokio::task::spawn_blocking(move || write_view(&view, &context)).await;
         written.map_err(io::Error::other).flatten().map_err(StartError::Salvage)?;

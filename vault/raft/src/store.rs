@@ -198,8 +198,9 @@ impl LogStore {
         let disk_range = from_disk.clone();
         let read_entries = move || {
             let records = reader.read(disk_range, bytes_max)?;
-            let decode =
-                |(position, bytes): (_, Vec<u8>)| entry_from(position, &bytes).map_err(io::Error::other);
+            let decode = |(position, bytes): (_, Vec<u8>)| {
+                entry_from(position, &bytes).map_err(io::Error::other)
+            };
             records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()
         };
         let mut entries = simulation::blocking(read_entries).await??;
@@ -385,7 +386,8 @@ impl Cache {
         if range.is_empty() {
             return (0..0, Vec::new());
         }
-        let first_cached = self.entries.front().map_or(u64::MAX, |oldest| oldest.entry.log_id.index());
+        let first_cached =
+            self.entries.front().map_or(u64::MAX, |oldest| oldest.entry.log_id.index());
         let from_disk = range.start..range.end.min(first_cached);
         let skip = usize::try_from(range.start.saturating_sub(first_cached)).unwrap_or(usize::MAX);
         let mut bytes = 0_usize;
@@ -400,7 +402,8 @@ impl Cache {
 
 /// Decodes an entry read from disk.
 pub(super) fn entry_from(position: log::Position, bytes: &[u8]) -> Result<Entry, EntryError> {
-    let payload = decode_payload(bytes).map_err(|source| EntryError { index: position.index, source })?;
+    let payload =
+        decode_payload(bytes).map_err(|source| EntryError { index: position.index, source })?;
     Ok(Entry::new(log_id(position), payload))
 }
 

@@ -22,13 +22,13 @@ use coffer_core::state::command::{
 };
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
+use coffer_storage::dir::{Dir, RealDir};
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::{Folder, RealFolder};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, Position};
 use coffer_storage::watch::DiskTimeouts;
-use coffer_testkit::TestFolder;
+use coffer_testkit::TestDir;
 use coffer_tls::Dialer;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
@@ -48,9 +48,9 @@ use super::types::{Entry, Payload, Proposal, Types, Vote, log_id};
 /// A builder that creates an empty log and state machine in a new directory.
 struct EmptyStoreBuilder;
 
-impl StoreBuilder<Types, LogStore, Machine, TestFolder> for EmptyStoreBuilder {
-    async fn build(&self) -> Result<(TestFolder, LogStore, Machine), StorageError<Types>> {
-        let dir = coffer_testkit::folder();
+impl StoreBuilder<Types, LogStore, Machine, TestDir> for EmptyStoreBuilder {
+    async fn build(&self) -> Result<(TestDir, LogStore, Machine), StorageError<Types>> {
+        let dir = coffer_testkit::temp_dir();
         let (log, machine) = stores(&dir).map_err(|error| {
             StorageError::from_io_error(ErrorSubject::Store, ErrorVerb::Read, error)
         })?;
@@ -58,8 +58,8 @@ impl StoreBuilder<Types, LogStore, Machine, TestFolder> for EmptyStoreBuilder {
     }
 }
 
-fn stores(dir: &TestFolder) -> io::Result<(LogStore, Machine)> {
-    let home: Arc<dyn Folder> = Arc::new(RealFolder::open(dir.path())?);
+fn stores(dir: &TestDir) -> io::Result<(LogStore, Machine)> {
+    let home: Arc<dyn Dir> = Arc::new(RealDir::open(dir.path())?);
     let key = LogKey {
         context: b"suite".to_vec(),
         disk_key: Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?),
@@ -67,14 +67,14 @@ fn stores(dir: &TestFolder) -> io::Result<(LogStore, Machine)> {
     let options =
         log::Options { segment_bytes: 256 << 10, batch_bytes: 64 << 10, keep_bytes: 4 << 10 };
     let fault = Box::new(|fault: log::Fault| panic!("{fault}"));
-    let mark = log::MarkFile { folder: Arc::clone(&home), name: "mark".into() };
-    let location = log::LogLocation { folder: home.folder("log")?, mark };
+    let mark = log::MarkFile { dir: Arc::clone(&home), name: "mark".into() };
+    let location = log::LogLocation { dir: home.subdir("log")?, mark };
     let opened = log::open(location, key, options, Box::new(entropy::random), fault);
     let (recovered, writer) = opened.map_err(io::Error::other)?;
     let ring = Keyring::first(|key| key.fill(1)).map_err(io::Error::other)?;
     let disk_key = Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?);
     let context = SnapshotContext {
-        folder: home.folder("snapshots")?,
+        folder: home.subdir("snapshots")?,
         audit: Audit::none(),
         keys: Arc::new(Keys::new(ring, home, disk_key, Vec::new())),
         // Use a fixed cluster ID, because the suite copies a snapshot from one manager to another.
@@ -103,7 +103,7 @@ fn entry(index: u64, action: Action) -> Entry {
 #[test]
 fn term_bounds_include_the_last_entry_of_each_leader() {
     let id = |term, index| log_id(Position { term, node: 1, index });
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let (_log, machine) = stores(&dir).unwrap();
     for log_id in [id(1, 1), id(1, 2), id(1, 3), id(4, 4), id(4, 5), id(4, 6)] {
         let entry = Entry { log_id, payload: Payload::Blank };
@@ -116,7 +116,7 @@ fn term_bounds_include_the_last_entry_of_each_leader() {
 
 #[tokio::test]
 async fn reused_log_id_is_recognized_by_its_timestamp() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let (mut log, _machine) = stores(&dir).unwrap();
     let stored = entry(0, Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
     let id = stored.log_id;
@@ -131,7 +131,7 @@ async fn reused_log_id_is_recognized_by_its_timestamp() {
 
 #[test]
 fn watchers_wake_only_for_workload_changes() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let (_log, machine) = stores(&dir).unwrap();
     let mut views = machine.views();
     let mut effects = ApplyEffects::default();
@@ -165,16 +165,20 @@ fn watchers_wake_only_for_workload_changes() {
 fn received_snapshot_is_installed_from_temporary_file() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let first_dir = coffer_testkit::folder();
-        let second_dir = coffer_testkit::folder();
+        let first_dir = coffer_testkit::temp_dir();
+        let second_dir = coffer_testkit::temp_dir();
         let (_log, mut machine) = stores(&first_dir).unwrap();
         let create_action = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
         machine.apply_one(entry(1, create_action), &mut ApplyEffects::default());
         let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
         let snapshot_dir = Arc::clone(&built.snapshot.folder);
         snapshot_dir.rename(&built.snapshot.name, "incoming.new").unwrap();
-        let incoming =
-            SnapshotFile { folder: snapshot_dir, name: "incoming.new".into(), draft: None, read: None };
+        let incoming = SnapshotFile {
+            folder: snapshot_dir,
+            name: "incoming.new".into(),
+            draft: None,
+            view: None,
+        };
         let (_log, mut second) = stores(&second_dir).unwrap();
         second.install_snapshot(&built.meta, incoming).await.unwrap();
         assert_eq!(second.applied_index(), Some(1));
@@ -195,35 +199,35 @@ fn member(n: u8) -> ListedManager {
     ListedManager { id, raft_id: n.into(), addr, keys: vec![KeyPin([n; 32])] }
 }
 
-async fn consensus(dir: &TestFolder) -> Consensus {
+async fn consensus(dir: &TestDir) -> Consensus {
     consensus_of(dir, 1).await
 }
 
-async fn consensus_of(dir: &TestFolder, raft_id: u64) -> Consensus {
-    let home: Arc<dyn Folder> = Arc::new(RealFolder::open(dir.path()).unwrap());
+async fn consensus_of(dir: &TestDir, raft_id: u64) -> Consensus {
+    let home: Arc<dyn Dir> = Arc::new(RealDir::open(dir.path()).unwrap());
     let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
     let ring = Keyring::first(|key| key.fill(1)).unwrap();
     let started = Consensus::start(ConsensusOptions {
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id,
         recovery_epoch: 1,
-        dialer: Arc::new(Dialer::nowhere()),
+        dialer: Arc::new(Dialer::disconnected()),
         log_key: LogKey { context: Vec::new(), disk_key: Arc::clone(&disk_key) },
         log_location: log::LogLocation {
-            folder: home.folder("log").unwrap(),
-            mark: log::MarkFile { folder: Arc::clone(&home), name: "log.mark".into() },
+            dir: home.subdir("log").unwrap(),
+            mark: log::MarkFile { dir: Arc::clone(&home), name: "log.mark".into() },
         },
         log_options: log::Options {
             segment_bytes: 256 << 10,
             batch_bytes: 64 << 10,
             keep_bytes: 0,
         },
-        snapshot_folder: home.folder("snapshots").unwrap(),
+        snapshot_folder: home.subdir("snapshots").unwrap(),
         keys: Arc::new(Keys::new(ring, home, disk_key, Vec::new())),
         audit: Audit::none(),
-        fault: Box::new(|fault| panic!("{fault}")),
+        on_fault: Box::new(|fault| panic!("{fault}")),
         disk_timeouts: DiskTimeouts::default(),
-        lost: Box::new(|writer, _| panic!("{writer}")),
+        on_disk_timeout: Box::new(|writer, _| panic!("{writer}")),
     });
     started.await.unwrap()
 }
@@ -232,7 +236,7 @@ async fn consensus_of(dir: &TestFolder, raft_id: u64) -> Consensus {
 fn concurrent_proposals_succeed_until_raft_stops() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let consensus = Arc::new(consensus(&dir).await);
         consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
@@ -267,7 +271,7 @@ fn snapshot_request_during_a_running_snapshot_is_honored() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let consensus = consensus(&dir).await;
         consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
@@ -296,7 +300,7 @@ fn snapshot_request_during_a_running_snapshot_is_honored() {
 fn single_voter_never_loses_quorum() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let consensus = consensus(&dir).await;
         consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
@@ -320,7 +324,7 @@ fn single_voter_never_loses_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_manager_with_partial_log_starts_no_election() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let founder = consensus(&dir).await;
     founder.bootstrap(member(1)).await.unwrap();
     founder.lead().await.unwrap();
@@ -334,7 +338,7 @@ async fn new_manager_with_partial_log_starts_no_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_fails_after_raft_stops() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let consensus = consensus(&dir).await;
     consensus.pause().await.unwrap();
     consensus.stop().await;
@@ -346,12 +350,13 @@ async fn retry_fails_after_raft_stops() {
 fn restored_state_starts_with_one_new_manager() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let dir = coffer_testkit::folder();
-        let restore_dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
+        let restore_dir = coffer_testkit::temp_dir();
         let before = consensus(&dir).await;
         before.bootstrap(member(1)).await.unwrap();
         before.lead().await.unwrap();
-        let create_action = command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
+        let create_action =
+            command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
         before.propose(create_action).await.unwrap();
         let view = before.read().await.unwrap();
         let term = before.raft_status().term;
@@ -361,10 +366,10 @@ fn restored_state_starts_with_one_new_manager() {
         let mut reader = ViewReader::default();
         view.push_records(|record| reader.take(record).map_err(io::Error::other)).unwrap();
         let adopted = adopt(reader.finish().unwrap(), ListedManager { raft_id, ..member(2) });
-        let home = RealFolder::open(restore_dir.path()).unwrap();
+        let home = RealDir::open(restore_dir.path()).unwrap();
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let cluster = ClusterId::from_entropy([1; 17]);
-        adopted.write_snapshot(home.folder("snapshots").unwrap(), ring.newest(), cluster).unwrap();
+        adopted.write_snapshot(home.subdir("snapshots").unwrap(), ring.newest(), cluster).unwrap();
         let after = consensus_of(&restore_dir, raft_id).await;
         after.lead().await.unwrap();
         let members = after.raft_status().members;

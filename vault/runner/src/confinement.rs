@@ -56,7 +56,7 @@ pub struct LimitError(&'static str);
 impl Confiner {
     /// Probes the machine and logs any missing features. On cgroup v2, this moves the daemon into a
     /// child of its current group.
-    pub fn of_machine(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
+    pub fn detect(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
         // Derive the parent group's name from the run directory, because several daemons may run in
         // the same cgroup.
         let digest =
@@ -69,13 +69,19 @@ impl Confiner {
         let pids = ["pid_max", "threads-max"]
             .map(|file| hierarchy::number(&Path::new("/proc/sys/kernel").join(file)));
         let lowest_limit = |controller, max: u64| {
-            hierarchies.iter().filter_map(|hierarchy| hierarchy.bound(controller)).fold(max, u64::min)
+            hierarchies
+                .iter()
+                .filter_map(|hierarchy| hierarchy.inherited_limit(controller))
+                .fold(max, u64::min)
         };
         let confiner = Self {
             has_seccomp: seccomp::is_available(),
             memory_bytes: memory_bytes
                 .unwrap_or_else(|| memory_for_tasks(lowest_limit(Controller::Memory, memory))),
-            pids: lowest_limit(Controller::Pids, pids.into_iter().flatten().fold(PIDS_MAX, u64::min)) / 4
+            pids: lowest_limit(
+                Controller::Pids,
+                pids.into_iter().flatten().fold(PIDS_MAX, u64::min),
+            ) / 4
                 * 3,
             hierarchies,
             name,
@@ -157,12 +163,17 @@ impl Confiner {
         // Add one for our init process in the task's PID namespace.
         let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids }.saturating_add(1);
         let task_limits = Limits { pids: pids.min(PIDS_MAX), ..limits };
-        let shared_limits = Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
+        let shared_limits =
+            Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
         let to_group = |hierarchy: &Hierarchy| Group {
             path: hierarchy.base.join(&self.name).join(task),
             is_v2: hierarchy.is_v2,
-            of_all: hierarchy.delegation().into_iter().chain(settings(hierarchy, shared_limits)).collect(),
-            of_task: settings(hierarchy, task_limits),
+            parent_settings: hierarchy
+                .delegation()
+                .into_iter()
+                .chain(settings(hierarchy, shared_limits))
+                .collect(),
+            task_settings: settings(hierarchy, task_limits),
             closed_ports: hierarchy.closable(ports),
             reserved_ports: hierarchy.closable(&self.reserved_ports),
         };
@@ -249,13 +260,13 @@ mod tests {
             ),
         ] {
             let confinement = confiner(is_v2, &Controller::ALL).confine("t", limits, &[7]).unwrap();
-            assert_eq!(text(&confinement.groups[0].of_task), expected);
+            assert_eq!(text(&confinement.groups[0].task_settings), expected);
             assert_eq!(confinement.groups[0].path, Path::new("/c/unit/all/t"));
             assert_eq!(confinement.groups[0].closed_ports.len(), usize::from(is_v2));
         }
         let confinement = confiner(true, &Controller::ALL).confine("t", custom, &[]).unwrap();
         assert_eq!(
-            text(&confinement.groups[0].of_all),
+            text(&confinement.groups[0].parent_settings),
             "cgroup.subtree_control=+memory +pids +cpu, memory.max=900, memory.swap.max=0, pids.max=75"
         );
     }

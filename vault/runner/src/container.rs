@@ -59,7 +59,7 @@ pub struct ContainerSpec {
     /// The health check command, or empty if there is none.
     pub test: Vec<String>,
     /// Whether to use the image's health check instead, if it has one.
-    pub uses_own_test: bool,
+    pub uses_image_test: bool,
 }
 
 /// A container that has been created but not started. Dropping it removes the container.
@@ -121,7 +121,7 @@ impl Container {
 
 /// Extracts the program and arguments from a Docker health check. Returns an empty list if there is
 /// no check.
-pub fn test_of(check: &Value) -> Vec<String> {
+pub fn health_check_command(check: &Value) -> Vec<String> {
     let words = check["Test"].as_array().into_iter().flatten().filter_map(Value::as_str);
     match words.collect::<Vec<_>>()[..] {
         ["CMD", ref words @ ..] => words.iter().map(ToString::to_string).collect(),

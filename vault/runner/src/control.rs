@@ -308,7 +308,8 @@ mod tests {
     #[test]
     fn corrupted_messages_never_panic() {
         let encoded = reports().map(|report| report.encode());
-        let positions = encoded.iter().flat_map(|bytes| (0..bytes.len()).map(move |index| (bytes, index)));
+        let positions =
+            encoded.iter().flat_map(|bytes| (0..bytes.len()).map(move |index| (bytes, index)));
         for (bytes, index) in positions {
             let mut corrupted = bytes.clone();
             corrupted[index] ^= 0xff;

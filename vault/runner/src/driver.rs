@@ -35,7 +35,7 @@ pub(super) struct Helper {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) exit: watch::Receiver<Option<TaskExit>>,
-    pub(super) probed: watch::Receiver<Outcomes>,
+    pub(super) outcomes: watch::Receiver<Outcomes>,
     pub(super) stdout: ChildStdout,
     pub(super) stderr: ChildStderr,
     /// A duplicate of the socket, so that another process can take over the task later.
@@ -67,7 +67,7 @@ pub(super) fn start(
     let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
     let senders = (to_caller, outcome_sender);
     let exit = drive(Driver { socket, child: Some(child), requests, reports: senders });
-    Ok(Helper { requests: to_driver, reports, exit, probed: outcomes, stdout, stderr, socket: socket_copy })
+    Ok(Helper { requests: to_driver, reports, exit, outcomes, stdout, stderr, socket: socket_copy })
 }
 
 fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
@@ -83,7 +83,7 @@ fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
 pub(super) struct HelperChannels {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) exit: watch::Receiver<Option<TaskExit>>,
-    pub(super) probed: watch::Receiver<Outcomes>,
+    pub(super) outcomes: watch::Receiver<Outcomes>,
 }
 
 /// Adopts a helper that another process started. The helper's current parent is responsible for
@@ -94,7 +94,7 @@ pub(super) fn adopt(socket: OwnedFd) -> Result<HelperChannels, Errno> {
     let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
     let reports = (mpsc::channel(1).0, outcome_sender);
     let exit = drive(Driver { socket, child: None, requests, reports });
-    Ok(HelperChannels { requests: to_driver, exit, probed: outcomes })
+    Ok(HelperChannels { requests: to_driver, exit, outcomes })
 }
 
 /// Writes the task description to a memfd, which avoids the datagram size limit.

@@ -26,7 +26,7 @@ mod task;
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
     BridgeError, Container, ContainerSpec, ContainerState, Engine, InspectedContainer, NODE_LABEL,
-    NetworkPool, TASK_LABEL, VolumeUser, monitor_engine, test_of,
+    NetworkPool, TASK_LABEL, VolumeUser, health_check_command, monitor_engine,
 };
 pub use error::{LaunchError, LaunchStep};
 pub use limits::IMAGE_PULL_MAX;

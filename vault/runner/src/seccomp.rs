@@ -133,9 +133,12 @@ pub(super) fn program() -> Vec<sock_filter> {
     let namespaces = when(libc::BPF_JSET, NEW_NAMESPACES, &[refuse(libc::EPERM)]);
     program.extend(on(libc::SYS_clone, &[load_first(), namespaces, vec![allow()]].concat()));
 
-    let personalities = PERSONALITIES.into_iter().flat_map(|personality| on(personality, &[allow()])).collect();
-    program
-        .extend(on(libc::SYS_personality, &[load_first(), personalities, vec![refuse(libc::EPERM)]].concat()));
+    let personalities =
+        PERSONALITIES.into_iter().flat_map(|personality| on(personality, &[allow()])).collect();
+    program.extend(on(
+        libc::SYS_personality,
+        &[load_first(), personalities, vec![refuse(libc::EPERM)]].concat(),
+    ));
 
     let mut socket = vec![load(THIRD_ARGUMENT)];
     socket.extend(when(libc::BPF_JGT, PROTOCOL_MAX, &[refuse(libc::EPROTONOSUPPORT)]));

@@ -98,7 +98,8 @@ impl CheckedSpec {
         if let Some(index) = spec.env.iter().position(|entry| variable(entry).is_none()) {
             return Err(SpecError::BadEnvironment(index));
         }
-        if let Some(index) = spec.variables.iter().position(|variable| !is_valid_variable(variable)) {
+        if let Some(index) = spec.variables.iter().position(|variable| !is_valid_variable(variable))
+        {
             return Err(SpecError::BadVariable(index));
         }
         // Mounting over the root directory would not hide anything.
@@ -237,8 +238,8 @@ fn group_to(group: Group) -> wire::ControlGroup {
     wire::ControlGroup {
         path: group.path.into_os_string().into_encoded_bytes(),
         is_v2: group.is_v2,
-        of_all: group.of_all.into_iter().map(setting).collect(),
-        of_task: group.of_task.into_iter().map(setting).collect(),
+        of_all: group.parent_settings.into_iter().map(setting).collect(),
+        of_task: group.task_settings.into_iter().map(setting).collect(),
         closed_ports: group.closed_ports.into_iter().map(u32::from).collect(),
         reserved_ports: group.reserved_ports.into_iter().map(u32::from).collect(),
     }
@@ -252,8 +253,8 @@ fn group_from(message: wire::ControlGroup) -> Result<Group, DecodeError> {
     Ok(Group {
         path: path(&message.path),
         is_v2: message.is_v2,
-        of_all: message.of_all.into_iter().map(setting).collect(),
-        of_task: message.of_task.into_iter().map(setting).collect(),
+        parent_settings: message.of_all.into_iter().map(setting).collect(),
+        task_settings: message.of_task.into_iter().map(setting).collect(),
         closed_ports: to_ports(message.closed_ports)?,
         reserved_ports: to_ports(message.reserved_ports)?,
     })

@@ -65,7 +65,7 @@ struct Supervisor {
     /// file upgrades it.
     program: PathBuf,
     args: Vec<OsString>,
-    kept: BTreeMap<String, Arc<Entry>>,
+    entries: BTreeMap<String, Arc<Entry>>,
     child: SignalStream,
     terminate: SignalStream,
     interrupt: SignalStream,
@@ -90,7 +90,7 @@ impl Supervisor {
         Ok(Self {
             program: std::env::current_exe()?,
             args,
-            kept: BTreeMap::new(),
+            entries: BTreeMap::new(),
             child: signal(SignalKind::child())?,
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -114,7 +114,7 @@ impl Supervisor {
                     None => tracing::error!(
                         code = status.and_then(WaitStatus::exit_status),
                         signal = status.and_then(WaitStatus::terminating_signal),
-                        kept = self.kept.len(),
+                        kept = self.entries.len(),
                         "the daemon died; restarting it"
                     ),
                 },
@@ -122,7 +122,8 @@ impl Supervisor {
                 // The executable may be in the middle of being replaced.
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
-            delay = if started_at.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(delay) };
+            delay =
+                if started_at.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(delay) };
             self.set_restart_deadline();
             sleep(delay).await;
         }
@@ -141,7 +142,7 @@ impl Supervisor {
     /// slow to read them.
     fn hand_over(&self, socket: &OwnedFd) -> io::Result<()> {
         let socket = socket.try_clone()?;
-        let entries = self.kept.clone();
+        let entries = self.entries.clone();
         let send_entries = move || {
             for (key, entry) in entries {
                 let message = SupervisorMessage::Keep { key, note: entry.note.clone() };
@@ -214,7 +215,7 @@ impl Supervisor {
                 () = restart_timeout => self.give_up(daemon),
                 () = hang_timeout => if self.pulse.as_ref().is_some_and(Pulse::is_silent) {
                     tracing::error!("the daemon is hung; restarting it while tasks keep running");
-                    self.pulse.iter().for_each(Pulse::heard);
+                    self.pulse.iter().for_each(Pulse::reset);
                     self.set_restart_deadline();
                     kill_process(daemon, Signal::KILL).ok();
                 }
@@ -222,23 +223,23 @@ impl Supervisor {
         }
     }
 
-    fn take(&mut self, messages::ReceivedMessage { word: message, files }: messages::ReceivedMessage) {
+    fn take(&mut self, messages::ReceivedMessage { message, files }: messages::ReceivedMessage) {
         match message {
             SupervisorMessage::Keep { key, note } => {
                 if key == FILES {
                     self.pulse = files.get(1).and_then(Pulse::start);
                 }
-                self.kept.insert(key, Arc::new(Entry { note, files }));
+                self.entries.insert(key, Arc::new(Entry { note, files }));
             }
             SupervisorMessage::Forget { key } => {
                 if key == FILES {
                     self.pulse = None;
                 }
-                self.kept.remove(&key);
+                self.entries.remove(&key);
             }
             SupervisorMessage::Serving => {
                 (self.has_served, self.deadline) = (true, None);
-                self.pulse.iter().for_each(Pulse::heard);
+                self.pulse.iter().for_each(Pulse::reset);
             }
             SupervisorMessage::All => {}
         }
@@ -247,7 +248,7 @@ impl Supervisor {
     /// Sets the deadline for the next daemon to start serving. If nothing is saved, no reader can
     /// be waiting, so there is no deadline.
     fn set_restart_deadline(&mut self) {
-        if !self.kept.is_empty() {
+        if !self.entries.is_empty() {
             self.deadline.get_or_insert_with(|| Instant::now() + RESTART_TIMEOUT);
         }
     }
@@ -260,7 +261,7 @@ impl Supervisor {
 
     /// Makes current and future reads of secrets fail instead of blocking.
     fn free_readers(&self) {
-        let abort_handle = self.kept.get(FILES).and_then(|entry| entry.files.last());
+        let abort_handle = self.entries.get(FILES).and_then(|entry| entry.files.last());
         if let Some(abort_handle) = abort_handle {
             rustix::io::write(abort_handle, b"1").ok();
         }
@@ -271,7 +272,7 @@ impl Supervisor {
         self.deadline = None;
         tracing::error!("timed out waiting for the daemon: unblocking readers and stopping tasks");
         self.free_readers();
-        self.kept.clear();
+        self.entries.clear();
         // Kill the daemon, because it may already have adopted the resources that were just
         // released.
         kill_process(daemon, Signal::KILL).ok();

@@ -123,7 +123,7 @@ pub struct TaskOutput {
 pub struct RunningTask {
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<TaskExit>>,
-    probed: watch::Receiver<Outcomes>,
+    outcomes: watch::Receiver<Outcomes>,
     init_pid: u32,
     output: Option<TaskOutput>,
     socket: Option<OwnedFd>,
@@ -150,20 +150,20 @@ fn output_of(stdout: OwnedFd, stderr: OwnedFd) -> io::Result<TaskOutput> {
 
 impl RunningTask {
     pub(super) fn of(helper: Helper, init_pid: u32) -> Result<Self, LaunchError> {
-        let Helper { requests, exit, probed, stdout, stderr, socket, reports: _ } = helper;
+        let Helper { requests, exit, outcomes, stdout, stderr, socket, reports: _ } = helper;
         let output = output_of(stdout.into(), stderr.into());
         let output = output.map_err(|error| LaunchError::Helper(error.into_errno()))?;
         let output = Some(output);
         let socket = Some(socket);
-        Ok(Self { requests, exit, probed, init_pid, output, socket })
+        Ok(Self { requests, exit, outcomes, init_pid, output, socket })
     }
 
     /// Adopts a task that another process started.
     pub fn adopt(descriptors: &TaskDescriptors, init_pid: u32) -> io::Result<Self> {
         let output = output_of(descriptors.stdout.try_clone()?, descriptors.stderr.try_clone()?)?;
-        let HelperChannels { requests, exit, probed } =
+        let HelperChannels { requests, exit, outcomes } =
             driver::adopt(descriptors.socket.try_clone()?)?;
-        Ok(Self { requests, exit, probed, init_pid, output: Some(output), socket: None })
+        Ok(Self { requests, exit, outcomes, init_pid, output: Some(output), socket: None })
     }
 
     /// Returns the descriptors that another process needs to adopt this task. Call it only once,
@@ -194,7 +194,7 @@ impl RunningTask {
     pub fn prober(&self) -> Prober {
         // Start at a random number, so that results meant for the previous daemon are ignored.
         let number = u32::from_le_bytes(coffer_os::entropy::random());
-        Prober { requests: self.requests.downgrade(), probed: self.probed.clone(), number }
+        Prober { requests: self.requests.downgrade(), outcomes: self.outcomes.clone(), number }
     }
 
     /// Takes the task's output. Later calls return `None`.
@@ -256,7 +256,7 @@ impl StopHandle {
 #[derive(Debug)]
 pub struct Prober {
     requests: mpsc::WeakSender<Request>,
-    probed: watch::Receiver<Outcomes>,
+    outcomes: watch::Receiver<Outcomes>,
     number: u32,
 }
 
@@ -295,8 +295,11 @@ impl Prober {
         select: fn(&Outcomes) -> Option<(u32, TaskEnd)>,
     ) -> Result<ProbeOutcome, StopError> {
         let number = self.number;
-        let is_current = |latest: &Outcomes| select(latest).is_some_and(|(reported, _)| reported == number);
-        if let Ok(outcomes) = tokio::time::timeout(time_limit, self.probed.wait_for(is_current)).await {
+        let is_current =
+            |latest: &Outcomes| select(latest).is_some_and(|(reported, _)| reported == number);
+        if let Ok(outcomes) =
+            tokio::time::timeout(time_limit, self.outcomes.wait_for(is_current)).await
+        {
             let end = select(&*outcomes.map_err(|_| StopError::Ended)?).map(|(_, end)| end);
             return Ok(match end.ok_or(StopError::Ended)? {
                 TaskEnd::Exited(code) => ProbeOutcome::Exited(code),
@@ -306,7 +309,7 @@ impl Prober {
         }
         self.send_request(kill).await?;
         // Wait for the process to exit before another can start.
-        let reaped = tokio::time::timeout(REAP_MAX, self.probed.wait_for(is_current)).await;
+        let reaped = tokio::time::timeout(REAP_MAX, self.outcomes.wait_for(is_current)).await;
         reaped.map_or(Ok(()), |outcomes| outcomes.map(drop).map_err(|_| StopError::Ended))?;
         Ok(ProbeOutcome::Late)
     }

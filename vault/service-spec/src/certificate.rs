@@ -1,7 +1,7 @@
 //! Converts certificate grants to and from messages and Docker's JSON.
 
 use coffer_core::service::{
-    CertificateAddress, CertificateGrant, KeyType, Per, Signal, Usage, Word,
+    CertificateAddress, CertificateGrant, KeyType, Keyword, Per, Signal, Usage,
 };
 use coffer_proto::spec;
 use serde_json::Value;
@@ -32,7 +32,7 @@ pub(crate) fn to_message(grant: &CertificateGrant) -> spec::CertificateGrant {
         target: grant.target.clone(),
         dns: grant.dns.clone(),
         addresses: grant.addresses.iter().map(ToString::to_string).collect(),
-        usage: grant.usage.map(Word::number),
+        usage: grant.usage.map(Keyword::number),
         ttl_secs: grant.ttl_secs,
         key_type: grant.key_type.number(),
         per: grant.per.number(),
@@ -71,7 +71,7 @@ pub(crate) fn to_json(grant: &CertificateGrant) -> Value {
         ("Target", grant.target.as_str().into()),
         ("DNS", grant.dns.clone().into()),
         ("IP", grant.addresses.iter().map(ToString::to_string).collect()),
-        ("Use", grant.usage.map(Word::word).into()),
+        ("Use", grant.usage.map(Keyword::word).into()),
         ("TTLSeconds", grant.ttl_secs.into()),
         ("Key", grant.key_type.word().into()),
         ("Per", grant.per.word().into()),

@@ -4,13 +4,13 @@
 use coffer_core::labels::Labels;
 use coffer_core::service::task::ContainerStatus;
 use coffer_core::service::{
-    Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
-    Protocol, Reserved, Source, TaskSpec, Ulimit, Volume, Word,
+    Attachment, ContainerOptions, DnsConfig, Keyword, Limits, LogDriver, Mount, Network, Port,
+    Privileges, Protocol, Reserved, Source, TaskSpec, Ulimit, Volume,
 };
 use coffer_proto::spec;
 use serde_json::{Map, Value, json};
 
-use crate::fields::{omit_empty, unless_0};
+use crate::fields::{null_if_zero, omit_empty};
 use crate::message_error::{MessageError, word};
 use crate::request_json::{JsonObject, RequestJsonError, bad};
 
@@ -62,7 +62,8 @@ pub(super) fn from_message(
     message: spec::ContainerOptions,
 ) -> Result<ContainerOptions, MessageError> {
     let networks = message.networks.into_iter();
-    let networks = networks.map(|attachment| Attachment::parse(attachment.network, attachment.aliases));
+    let networks =
+        networks.map(|attachment| Attachment::parse(attachment.network, attachment.aliases));
     Ok(ContainerOptions {
         labels: Labels::parse(message.labels)?,
         mounts: message.mounts.into_iter().map(mount_from_message).collect::<Result<_, _>>()?,
@@ -198,7 +199,7 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
         ("Options", json!(dns.options)),
     ]);
     vec![
-        ("Labels", or_nothing(json!(labels.as_map()))),
+        ("Labels", null_if_empty(json!(labels.as_map()))),
         ("Mounts", mounts.iter().map(mount).collect()),
         ("Groups", json!(privileges.groups)),
         ("Hosts", dns.hosts.iter().map(|host| host_to(host)).collect()),
@@ -207,7 +208,7 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
         ("OpenStdin", if_set(options.is_stdin_open)),
         ("ReadOnly", if_set(options.is_read_only)),
         ("Init", json!(options.init)),
-        ("Sysctls", or_nothing(json!(sysctls))),
+        ("Sysctls", null_if_empty(json!(sysctls))),
         ("CapabilityAdd", json!(privileges.added)),
         ("CapabilityDrop", json!(privileges.dropped)),
         ("Ulimits", ulimits.iter().map(ulimit).collect()),
@@ -230,8 +231,9 @@ pub(super) fn read(
     let reserved = resources.object("Reservations")?;
     limits.only(&["NanoCPUs", "MemoryBytes", "Pids"])?;
     reserved.only(&["NanoCPUs", "MemoryBytes"])?;
-    let amount =
-        |json: JsonObject<'_>, name: &str| Ok::<_, RequestJsonError>(json.number(name)?.unwrap_or(0));
+    let amount = |json: JsonObject<'_>, name: &str| {
+        Ok::<_, RequestJsonError>(json.number(name)?.unwrap_or(0))
+    };
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
     let ulimit = |ulimit: JsonObject<'_>| {
         let soft = ulimit.signed("Soft")?;
@@ -320,7 +322,8 @@ fn read_networks(
     service: JsonObject<'_>,
 ) -> Result<(Network, Vec<Attachment>), RequestJsonError> {
     let task_networks = task.objects("Networks")?;
-    let networks = if task_networks.is_empty() { service.objects("Networks")? } else { task_networks };
+    let networks =
+        if task_networks.is_empty() { service.objects("Networks")? } else { task_networks };
     let mut attachments = Vec::new();
     for network in &networks {
         network.only(&["Target", "Aliases"])?;
@@ -330,7 +333,9 @@ fn read_networks(
             Some(_) => {
                 return Err(bad(format!("network {name} cannot be combined with other networks")));
             }
-            None => attachments.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?),
+            None => {
+                attachments.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?)
+            }
         }
     }
     Ok((Network::default(), attachments))
@@ -382,8 +387,9 @@ fn read_ports(
 
 fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
-    let allow_only =
-        |extra: &[&str]| json.only(&[&["Type", "Target", "ReadOnly", "Consistency"], extra].concat());
+    let allow_only = |extra: &[&str]| {
+        json.only(&[&["Type", "Target", "ReadOnly", "Consistency"], extra].concat())
+    };
     let source = json.text("Source")?;
     let source = match json.text("Type")?.as_str() {
         "bind" => {
@@ -421,7 +427,7 @@ fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
 }
 
 /// Replaces an empty object with null, because Go omits empty objects.
-fn or_nothing(members: Value) -> Value {
+fn null_if_empty(members: Value) -> Value {
     if members.as_object().is_some_and(Map::is_empty) { Value::Null } else { members }
 }
 
@@ -439,26 +445,26 @@ pub fn mount(mount: &Mount) -> Value {
     let (kind, source, options) = match &mount.source {
         Source::Bind { path, propagation } => {
             let options = omit_empty(vec![("Propagation", propagation.as_str().into())]);
-            ("bind", path.as_str(), ("BindOptions", or_nothing(options)))
+            ("bind", path.as_str(), ("BindOptions", null_if_empty(options)))
         }
         Source::Volume(Volume { name, skips_copy, labels, driver, options }) => {
             let driver = omit_empty(vec![
                 ("Name", driver.as_str().into()),
-                ("Options", or_nothing(json!(options))),
+                ("Options", null_if_empty(json!(options))),
             ]);
             let options = omit_empty(vec![
                 ("NoCopy", if_set(*skips_copy)),
-                ("Labels", or_nothing(json!(labels.as_map()))),
-                ("DriverConfig", or_nothing(driver)),
+                ("Labels", null_if_empty(json!(labels.as_map()))),
+                ("DriverConfig", null_if_empty(driver)),
             ]);
-            ("volume", name.as_str(), ("VolumeOptions", or_nothing(options)))
+            ("volume", name.as_str(), ("VolumeOptions", null_if_empty(options)))
         }
         Source::Tmpfs { bytes, mode } => {
             let options = omit_empty(vec![
-                ("SizeBytes", unless_0(*bytes)),
-                ("Mode", unless_0((*mode).into())),
+                ("SizeBytes", null_if_zero(*bytes)),
+                ("Mode", null_if_zero((*mode).into())),
             ]);
-            ("tmpfs", "", ("TmpfsOptions", or_nothing(options)))
+            ("tmpfs", "", ("TmpfsOptions", null_if_empty(options)))
         }
     };
     omit_empty(vec![
@@ -474,13 +480,13 @@ pub fn mount(mount: &Mount) -> Value {
 pub(super) fn resources(options: &ContainerOptions) -> Value {
     let ContainerOptions { limits, reserved, .. } = options;
     let limits = omit_empty(vec![
-        ("NanoCPUs", unless_0(limits.nano_cpus)),
-        ("MemoryBytes", unless_0(limits.memory_bytes)),
-        ("Pids", unless_0(limits.pids)),
+        ("NanoCPUs", null_if_zero(limits.nano_cpus)),
+        ("MemoryBytes", null_if_zero(limits.memory_bytes)),
+        ("Pids", null_if_zero(limits.pids)),
     ]);
     let reserved = omit_empty(vec![
-        ("NanoCPUs", unless_0(reserved.nano_cpus)),
-        ("MemoryBytes", unless_0(reserved.memory_bytes)),
+        ("NanoCPUs", null_if_zero(reserved.nano_cpus)),
+        ("MemoryBytes", null_if_zero(reserved.memory_bytes)),
     ]);
     json!({ "Limits": limits, "Reservations": reserved })
 }
@@ -495,9 +501,9 @@ pub(super) fn networks(options: &ContainerOptions) -> Value {
 }
 
 pub(super) fn log_driver(LogDriver { name, options }: &LogDriver) -> Value {
-    or_nothing(omit_empty(vec![
+    null_if_empty(omit_empty(vec![
         ("Name", name.as_str().into()),
-        ("Options", or_nothing(json!(options))),
+        ("Options", null_if_empty(json!(options))),
     ]))
 }
 
@@ -514,7 +520,7 @@ pub fn port(port: Port) -> Value {
     omit_empty(vec![
         ("Protocol", port.protocol.word().into()),
         ("TargetPort", port.target.into()),
-        ("PublishedPort", unless_0(port.published.into())),
+        ("PublishedPort", null_if_zero(port.published.into())),
         ("PublishMode", if port.is_mesh { "ingress" } else { "host" }.into()),
     ])
 }

@@ -10,15 +10,15 @@ use coffer_core::name::{ServiceName, VariableName};
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionLabel, VersionRef};
 use coffer_core::service::{
-    Cause, Delivery, FailureAction, Follow, Grant, Health, Hostname, Mode, Order, PERMILLE,
-    Placement, Platform, Progress, RawFileOptions, RestartCondition, RestartPolicy, SecretUpdate,
-    ServiceSpec, Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
+    Cause, Delivery, FailureAction, Follow, Grant, Health, Hostname, Keyword, LaunchSettings, Mode,
+    Order, PERMILLE, Placement, Platform, Progress, RawFileOptions, RestartCondition,
+    RestartPolicy, SecretUpdate, ServiceSpec, Signal, Stop, TaskSpec, Update, UpdateRules, Workdir,
 };
 use coffer_core::time::Timestamp;
 use serde_json::{Value, json};
 
 pub use crate::container::{mount, port, ulimit};
-use crate::fields::{omit_empty, unless_0};
+use crate::fields::{null_if_zero, omit_empty};
 use crate::request_json::{JsonObject, RequestJsonError, bad};
 use crate::service::Service;
 use crate::{certificate, container};
@@ -117,7 +117,7 @@ pub fn spec(spec: &ServiceSpec) -> Value {
 /// Builds the service's `TaskTemplate`.
 pub fn task(spec: &ServiceSpec) -> Value {
     let task = spec.task.as_ref();
-    let Start { image, entrypoint, user, options } = task.start();
+    let LaunchSettings { image, entrypoint, user, options } = task.start();
     let health = match &task.health {
         Some(check) => health(check),
         None if options.has_no_health_check => json!({ "Test": ["NONE"] }),
@@ -143,7 +143,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
         (
             "Isolation",
             match task.delivery {
-                Delivery::Shared => ISOLATION_OF_DOCKER,
+                Delivery::Shared => DOCKER_ISOLATION,
                 other => other.word(),
             }
             .into(),
@@ -179,12 +179,12 @@ fn placement(placement: &Placement) -> Value {
     omit_empty(vec![
         ("Constraints", constraints.iter().map(ToString::to_string).collect()),
         ("Preferences", preferences.iter().map(|preference| spread(preference)).collect()),
-        ("MaxReplicas", unless_0(*max_per_node)),
+        ("MaxReplicas", null_if_zero(*max_per_node)),
         ("Platforms", platforms.iter().map(platform).collect()),
     ])
 }
 
-const ISOLATION_OF_DOCKER: &str = "default";
+const DOCKER_ISOLATION: &str = "default";
 const RUNTIME: &str = "container";
 const SPREAD: &str = "spread=";
 /// The shell that runs `CMD-SHELL` checks.
@@ -198,12 +198,12 @@ fn health(check: &Health) -> Value {
     };
     // Omit `StartInterval` if it has the default value, because clients that predate the field
     // compare the response with what they sent.
-    let default_ns = Health::of(Vec::new()).start_interval_ns;
+    let default_ns = Health::new(Vec::new()).start_interval_ns;
     omit_empty(vec![
         ("Test", test),
         ("Interval", check.interval_ns.into()),
         ("Timeout", check.timeout_ns.into()),
-        ("StartPeriod", unless_0(check.start_period_ns)),
+        ("StartPeriod", null_if_zero(check.start_period_ns)),
         ("StartInterval", Some(check.start_interval_ns).filter(|ns| *ns != default_ns).into()),
         ("Retries", check.retries.into()),
     ])
@@ -240,14 +240,14 @@ fn restart(policy: RestartPolicy) -> Value {
         ("Condition", policy.condition.word().into()),
         ("Delay", policy.delay_ns.into()),
         ("MaxAttempts", policy.attempts_max.into()),
-        ("Window", unless_0(policy.window_ns)),
+        ("Window", null_if_zero(policy.window_ns)),
     ])
 }
 
 fn rules(rules: UpdateRules) -> Value {
     omit_empty(vec![
         ("Parallelism", rules.parallelism.into()),
-        ("Delay", unless_0(rules.delay_ns)),
+        ("Delay", null_if_zero(rules.delay_ns)),
         ("FailureAction", rules.on_failure.word().into()),
         ("Monitor", rules.monitor_ns.into()),
         ("MaxFailureRatio", json!(f64::from(rules.failures_permille) / f64::from(PERMILLE))),
@@ -296,11 +296,11 @@ pub fn read(
     let container_spec = template.object("ContainerSpec")?;
     let mut task = read_task(container_spec, before.map(|spec| spec.task.as_ref()))?;
     let options = container::read(container_spec, template, json, &mut warnings)?;
-    let mut start = Start {
+    let mut start = LaunchSettings {
         image: container_spec.text("Image")?,
         user: container_spec.text("User")?,
         options,
-        ..Start::default()
+        ..LaunchSettings::default()
     };
     warnings.extend(start.drop_streams_of_command().map(str::to_owned));
     let entrypoint = container_spec.texts("Command")?;
@@ -313,7 +313,7 @@ pub fn read(
         task.command = arguments;
         entrypoint
     };
-    task.set_start(Start { entrypoint, ..start }).map_err(bad)?;
+    task.set_start(LaunchSettings { entrypoint, ..start }).map_err(bad)?;
     task.forced = template.number("ForceUpdate")?.unwrap_or(0);
     let (mode, replicas, max_concurrent) = read_mode(json.object("Mode")?)?;
     let spec = ServiceSpec {
@@ -340,7 +340,7 @@ fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError>
         return Err(bad("must specify only one service mode"));
     }
     if json.has("Global") || json.has("GlobalJob") {
-        return Ok((Mode::of(true, json.has("GlobalJob")), 0, 0));
+        return Ok((Mode::from_flags(true, json.has("GlobalJob")), 0, 0));
     }
     if !json.has("ReplicatedJob") {
         let replicas = json.object("Replicated")?.number("Replicas")?;
@@ -409,7 +409,7 @@ fn read_task(
         health: read_health(json.object("Healthcheck")?)?,
         delivery: match json.text("Isolation")?.as_str() {
             "" => before.delivery,
-            ISOLATION_OF_DOCKER => Delivery::Shared,
+            DOCKER_ISOLATION => Delivery::Shared,
             word => Delivery::parse_word(word)
                 .ok_or_else(|| RequestJsonError::Unsupported(format!("isolation {word}")))?,
         },
@@ -417,7 +417,8 @@ fn read_task(
     };
     for (class, list) in [(Class::Secret, "Secrets"), (Class::Config, "Configs")] {
         let existing: Vec<_> = before.files_of(class).collect();
-        let grants = json.objects(list)?.into_iter().map(|grant| read_grant(grant, class, &existing));
+        let grants =
+            json.objects(list)?.into_iter().map(|grant| read_grant(grant, class, &existing));
         task.set_files(class, grants.collect::<Result<_, _>>()?);
     }
     task.set_registry(before.registry().cloned());
@@ -431,7 +432,7 @@ fn read_follow(json: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJs
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid SecretUpdate: {word:?}")))?,
     };
     let signal = parsed(json, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
-    Follow::of(update, signal).map_err(bad)
+    Follow::new(update, signal).map_err(bad)
 }
 
 /// Parses a health check whose test is `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or
@@ -449,7 +450,7 @@ fn read_health(json: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError>
             json.number(name)?.filter(|number| *number != 0).unwrap_or(default),
         )
     };
-    let default = Health::of(test);
+    let default = Health::new(test);
     Ok(Some(Health {
         interval_ns: number_or("Interval", default.interval_ns)?,
         timeout_ns: number_or("Timeout", default.timeout_ns)?,
@@ -486,7 +487,9 @@ fn read_grant(
     };
     let grant = Grant::parse(class, (&json.text(&id)?, &json.text(&name)?), file).map_err(bad)?;
     // A client that changes only a file's owner or mode must not widen it to the whole object.
-    let file = before.iter().find(|existing| existing.object == grant.object && existing.target == grant.target);
+    let file = before
+        .iter()
+        .find(|existing| existing.object == grant.object && existing.target == grant.target);
     let field = parsed(json, &field, FieldName::parse)?.or_else(|| file?.field.clone());
     let grant = Grant { variable: parsed(json, &env, VariableName::parse)?, field, ..grant };
     let is_same = |existing: &Grant| {
@@ -499,7 +502,8 @@ fn read_grant(
         let variable = existing.variable.clone().filter(|_| grant.variable.is_some());
         Grant { uid, gid, version, variable, ..existing } == grant
     };
-    let existing = before.iter().find(|existing| is_same(existing)).map(|existing| (*existing).clone());
+    let existing =
+        before.iter().find(|existing| is_same(existing)).map(|existing| (*existing).clone());
     Ok(existing.unwrap_or(grant))
 }
 
@@ -531,8 +535,9 @@ fn read_placement(json: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
         Ok(Platform { os: platform.text("OS")?, architecture: platform.text("Architecture")? })
     };
     let platforms = json.objects("Platforms")?.into_iter().map(platform);
-    let placement =
-        placement.on(platforms.collect::<Result<_, RequestJsonError>>()?).map_err(bad)?;
+    let placement = placement
+        .with_platforms(platforms.collect::<Result<_, RequestJsonError>>()?)
+        .map_err(bad)?;
     Ok(Placement { max_per_node: json.number("MaxReplicas")?.unwrap_or(0), ..placement })
 }
 

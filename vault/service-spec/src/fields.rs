@@ -14,6 +14,6 @@ pub fn omit_empty(fields: Vec<(&str, Value)>) -> Value {
     Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-pub(crate) fn unless_0(number: u64) -> Value {
+pub(crate) fn null_if_zero(number: u64) -> Value {
     Some(number).filter(|number| *number != 0).into()
 }

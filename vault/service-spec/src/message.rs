@@ -8,9 +8,9 @@ use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::service::{
-    Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Mode, Order,
-    Placement, Platform, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop,
-    TaskSpec, Update, UpdateRules, Word, Workdir,
+    Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Keyword, Limits, Mode,
+    Order, Placement, Platform, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop,
+    TaskSpec, Update, UpdateRules, Workdir,
 };
 use coffer_core::time::Timestamp;
 use coffer_proto::{bound, spec};
@@ -29,7 +29,11 @@ fn number_of<T: PartialEq>(variants: &[T], value: &T) -> u32 {
     index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX)
 }
 
-fn of_number<T: Copy>(variants: &[T], field: &'static str, number: u32) -> Result<T, MessageError> {
+fn variant_from_number<T: Copy>(
+    variants: &[T],
+    field: &'static str,
+    number: u32,
+) -> Result<T, MessageError> {
     let variant = usize::try_from(number).ok().and_then(|index| variants.get(index));
     variant.copied().ok_or(MessageError::Range { field })
 }
@@ -72,11 +76,12 @@ pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
         name: ServiceName::parse(&spec.name)?,
         labels: Labels::parse(spec.labels.clone())?,
         replicas: spec.replicas,
-        mode: Mode::of(spec.is_global, spec.is_job),
+        mode: Mode::from_flags(spec.is_global, spec.is_job),
         max_concurrent: spec.max_concurrent,
         placement: Placement {
             max_per_node: spec.max_per_node,
-            ..Placement::parse(&spec.constraints, &spec.preferences)?.on(platforms.collect())?
+            ..Placement::parse(&spec.constraints, &spec.preferences)?
+                .with_platforms(platforms.collect())?
         },
         restart: spec.restart.map(restart_from).transpose()?.unwrap_or_default(),
         update: spec.update.map(rules_from).transpose()?.unwrap_or_default(),
@@ -187,7 +192,11 @@ pub(crate) fn grant_to(grant: &Grant) -> spec::Grant {
 pub(crate) fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
     let variable = Some(grant.variable).filter(|name| !name.is_empty());
     Ok(Grant {
-        class: of_number(&[Class::Secret, Class::Config], "a grant's class", grant.class)?,
+        class: variant_from_number(
+            &[Class::Secret, Class::Config],
+            "a grant's class",
+            grant.class,
+        )?,
         object: ObjectId::parse(&grant.secret)?,
         version: VersionRef::parse(&grant.version)?,
         name: SecretName::parse(&grant.name)?,
@@ -235,8 +244,9 @@ fn stop_from(stop: spec::Stop) -> Result<Stop, MessageError> {
 }
 
 fn follow_from(follow: spec::Follow) -> Result<Follow, MessageError> {
-    let reload_signal = Some(follow.signal).filter(|number| *number != 0).map(signal).transpose()?;
-    Ok(Follow::of(word("the secret update policy", follow.how)?, reload_signal)?)
+    let reload_signal =
+        Some(follow.signal).filter(|number| *number != 0).map(signal).transpose()?;
+    Ok(Follow::new(word("the secret update policy", follow.how)?, reload_signal)?)
 }
 
 fn restart_to(policy: RestartPolicy) -> spec::Restart {
@@ -289,8 +299,8 @@ pub fn status_to(update: &Update) -> spec::UpdateStatus {
 pub fn status_from(status: spec::UpdateStatus) -> Result<Update, MessageError> {
     Ok(Update {
         since: status.since,
-        cause: of_number(&CAUSES, "the update cause", status.cause)?,
-        progress: of_number(&PROGRESS, "the update progress", status.progress)?,
+        cause: variant_from_number(&CAUSES, "the update cause", status.cause)?,
+        progress: variant_from_number(&PROGRESS, "the update progress", status.progress)?,
         started_at: Timestamp::from_nanos(status.started_at),
         ended_at: status.ended_at.map(Timestamp::from_nanos),
         message: status.message,

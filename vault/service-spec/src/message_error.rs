@@ -6,7 +6,7 @@ use coffer_core::name::{NameError, TargetError, VariableNameError};
 use coffer_core::secret::VersionLabelError;
 use coffer_core::secret::fields::FieldsError;
 use coffer_core::service::{
-    CertificateGrantError, ImageError, PlacementError, TaskSpecError, Word,
+    CertificateGrantError, ImageError, Keyword, PlacementError, TaskSpecError,
 };
 use coffer_proto::bound::BoundError;
 
@@ -43,6 +43,6 @@ pub enum MessageError {
     Variable(#[from] VariableNameError),
 }
 
-pub(crate) fn word<T: Word>(field: &'static str, number: u32) -> Result<T, MessageError> {
+pub(crate) fn word<T: Keyword>(field: &'static str, number: u32) -> Result<T, MessageError> {
     T::from_number(number).ok_or(MessageError::Range { field })
 }

@@ -128,7 +128,7 @@ fn driver(name: &str) -> Option<Driver<'_>> {
 }
 
 /// Returns a secret, or a config with its data.
-pub fn value(value: &v1::Value, is_config: bool) -> impl Serialize {
+pub fn value(value: &v1::Secret, is_config: bool) -> impl Serialize {
     let spec = value.spec();
     Object {
         id: &value.id,

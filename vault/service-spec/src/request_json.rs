@@ -58,7 +58,7 @@ impl<'a> JsonObject<'a> {
         exact.or_else(|| find_folded().map(|(_, value)| value)).filter(|value| !value.is_null())
     }
 
-    fn wrong(&self, name: &str, expected: &str) -> RequestJsonError {
+    fn invalid_type(&self, name: &str, expected: &str) -> RequestJsonError {
         let dot = if self.path.is_empty() { "" } else { "." };
         RequestJsonError::Bad(format!("invalid JSON: {}{dot}{name} must be {expected}", self.path))
     }
@@ -70,27 +70,27 @@ impl<'a> JsonObject<'a> {
 
     pub fn text(&self, name: &str) -> Result<String, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(String::new()) };
-        value.as_str().map(str::to_owned).ok_or_else(|| self.wrong(name, "a string"))
+        value.as_str().map(str::to_owned).ok_or_else(|| self.invalid_type(name, "a string"))
     }
 
     pub fn flag(&self, name: &str) -> Result<bool, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(false) };
-        value.as_bool().ok_or_else(|| self.wrong(name, "true or false"))
+        value.as_bool().ok_or_else(|| self.invalid_type(name, "true or false"))
     }
 
     pub fn number(&self, name: &str) -> Result<Option<u64>, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(None) };
-        value.as_u64().map(Some).ok_or_else(|| self.wrong(name, "a non-negative integer"))
+        value.as_u64().map(Some).ok_or_else(|| self.invalid_type(name, "a non-negative integer"))
     }
 
     pub fn signed(&self, name: &str) -> Result<i64, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(0) };
-        value.as_i64().ok_or_else(|| self.wrong(name, "a number"))
+        value.as_i64().ok_or_else(|| self.invalid_type(name, "a number"))
     }
 
     pub fn fraction(&self, name: &str) -> Result<f64, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(0.0) };
-        value.as_f64().ok_or_else(|| self.wrong(name, "a number"))
+        value.as_f64().ok_or_else(|| self.invalid_type(name, "a number"))
     }
 
     /// Returns a nested object, or an empty one if the field is absent.
@@ -98,12 +98,12 @@ impl<'a> JsonObject<'a> {
         match self.field(name) {
             None => Ok(Self { fields: &EMPTY_OBJECT, path: name }),
             Some(Value::Object(fields)) => Ok(Self { fields, path: name }),
-            Some(_) => Err(self.wrong(name, "an object")),
+            Some(_) => Err(self.invalid_type(name, "an object")),
         }
     }
 
     pub fn objects(&self, name: &'static str) -> Result<Vec<Self>, RequestJsonError> {
-        let type_error = || self.wrong(name, "a list of objects");
+        let type_error = || self.invalid_type(name, "a list of objects");
         let values = match self.field(name) {
             None => return Ok(Vec::new()),
             Some(Value::Array(values)) => values,
@@ -117,17 +117,20 @@ impl<'a> JsonObject<'a> {
     }
 
     pub fn texts(&self, name: &str) -> Result<Vec<String>, RequestJsonError> {
-        let type_error = || self.wrong(name, "a list of strings");
+        let type_error = || self.invalid_type(name, "a list of strings");
         let values = match self.field(name) {
             None => return Ok(Vec::new()),
             Some(Value::Array(values)) => values,
             Some(_) => return Err(type_error()),
         };
-        values.iter().map(|value| value.as_str().map(str::to_owned).ok_or_else(type_error)).collect()
+        values
+            .iter()
+            .map(|value| value.as_str().map(str::to_owned).ok_or_else(type_error))
+            .collect()
     }
 
     pub fn labels(&self, name: &str) -> Result<BTreeMap<String, String>, RequestJsonError> {
-        let type_error = || self.wrong(name, "an object with string values");
+        let type_error = || self.invalid_type(name, "an object with string values");
         let fields = match self.field(name) {
             None => return Ok(BTreeMap::new()),
             Some(Value::Object(fields)) => fields,

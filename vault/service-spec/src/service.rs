@@ -19,7 +19,7 @@ pub struct Service {
     pub running_tasks: u64,
     pub desired_tasks: u64,
     /// The reason that no node can accept another task, or empty if one can.
-    pub obstacle: String,
+    pub blocker: String,
     /// The job's progress, if the service is a job.
     pub job: Option<v1::JobRun>,
 }
@@ -50,7 +50,7 @@ impl TryFrom<v1::Service> for Service {
             update: service.update.map(message::status_from).transpose()?,
             running_tasks: service.running_tasks,
             desired_tasks: service.desired_tasks,
-            obstacle: service.obstacle,
+            blocker: service.blocker,
             job: service.job,
         })
     }

@@ -131,7 +131,8 @@ impl DiskKey {
     /// process.
     pub fn all(&self) -> Vec<(usize, &[u8; KEY_BYTES])> {
         let generations = self.keys.iter().enumerate();
-        let mut keys: Vec<_> = generations.map(|(number, generation)| (number, exposed(&generation.key))).collect();
+        let mut keys: Vec<_> =
+            generations.map(|(number, generation)| (number, exposed(&generation.key))).collect();
         keys.reverse();
         keys
     }
@@ -212,7 +213,7 @@ impl DiskKey {
     }
 
     /// Applies a change after its file has been written to disk.
-    pub fn take(&self, change: DiskKeyChange) {
+    pub fn apply(&self, change: DiskKeyChange) {
         if let Some(next) = change.next {
             let newest = self.keys.iter().last().expect("there is always at least one key");
             assert!(newest.next.set(next).is_ok(), "disk key changes must not overlap");
@@ -264,7 +265,8 @@ impl DiskKey {
         let version = u32::from_le_bytes(array(slots, 4));
         let keys = slots.chunks_exact(SLOT_BYTES).map(|slot| {
             let mut is_decrypted = false;
-            let key = Generations::new(|key| is_decrypted = open_slot(slot, unlock_key.expose(), key))?;
+            let key =
+                Generations::new(|key| is_decrypted = open_slot(slot, unlock_key.expose(), key))?;
             if is_decrypted { Ok(key) } else { Err(DiskKeyError::WrongKey) }
         });
         Self::linked(keys, Some(Lock::new(unlock_key, version)?))
@@ -282,10 +284,10 @@ impl DiskKey {
         lock: Option<Lock>,
     ) -> Result<Self, DiskKeyError> {
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
-        let linked = keys
-            .into_iter()
-            .rev()
-            .reduce(|next, generation| Generations { next: OnceLock::from(Box::new(next)), ..generation });
+        let linked = keys.into_iter().rev().reduce(|next, generation| Generations {
+            next: OnceLock::from(Box::new(next)),
+            ..generation
+        });
         let empty_error = FileError::Length { file: NAME, offset: 10 };
         Ok(Self::of(linked.ok_or(empty_error)?, lock))
     }
@@ -301,7 +303,9 @@ fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
     }
     let version = u16::from_le_bytes(array(file, 8));
     if version != VERSION {
-        return Err(FileError::OtherVersion { file: NAME, found: version, known: VERSION }.into());
+        return Err(
+            FileError::OtherVersion { file: NAME, found: version, supported: VERSION }.into()
+        );
     }
     let (body, digest) = file.split_at(file.len() - DIGEST_BYTES);
     if digest::digest(&digest::SHA256, body).as_ref() != digest {

@@ -6,22 +6,22 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
-use coffer_os::state_dir::{self, HomeError};
+use coffer_os::state_dir::{self, StateDirError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use zeroize::Zeroizing;
 
-use super::folder::{Folder, RealFolder};
+use super::dir::{Dir, RealDir};
 
 /// A state directory. Paths are relative to it.
 pub trait Home: Send + Sync {
     /// Returns the state directory itself, in which subdirectories can be created and renamed.
-    fn root(&self) -> io::Result<Arc<dyn Folder>>;
+    fn root(&self) -> io::Result<Arc<dyn Dir>>;
     /// Opens a subdirectory without creating it.
-    fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>>;
+    fn existing(&self, name: &str) -> io::Result<Arc<dyn Dir>>;
     /// Returns whether a file or directory exists.
     fn contains(&self, path: &Path) -> bool;
     /// Reads a key file. Fails if the permissions would let another user read or replace the file.
-    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError>;
+    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError>;
     /// Swaps two directories atomically.
     fn exchange(&self, first: &str, second: &str) -> io::Result<()>;
     /// Deletes a directory and its contents.
@@ -48,20 +48,20 @@ pub fn at(state_dir: &Path) -> Box<dyn Home> {
 struct RealHome(PathBuf);
 
 impl Home for RealHome {
-    fn root(&self) -> io::Result<Arc<dyn Folder>> {
-        Ok(Arc::new(RealFolder::open(&self.0)?))
+    fn root(&self) -> io::Result<Arc<dyn Dir>> {
+        Ok(Arc::new(RealDir::open(&self.0)?))
     }
 
-    fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
-        Ok(Arc::new(RealFolder::open(&self.0.join(name))?))
+    fn existing(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
+        Ok(Arc::new(RealDir::open(&self.0.join(name))?))
     }
 
     fn contains(&self, path: &Path) -> bool {
         self.0.join(path).exists()
     }
 
-    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
-        state_dir::read_closed(&self.0.join(path))
+    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
+        state_dir::read_private(&self.0.join(path))
     }
 
     fn exchange(&self, first: &str, second: &str) -> io::Result<()> {

@@ -25,7 +25,11 @@ pub fn parse(disk_key: &[u8; 32], file: &[u8]) -> Result<Credentials, FileError>
     let content_error = || FileError::Content { file: NAME, offset: 40 };
     let [key, chain, roots] = split_parts(&body).ok_or_else(content_error)?;
     let to_text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| content_error());
-    Ok(Credentials { key: Zeroizing::new(key.to_vec()), chain: to_text(chain)?, roots: to_text(roots)? })
+    Ok(Credentials {
+        key: Zeroizing::new(key.to_vec()),
+        chain: to_text(chain)?,
+        roots: to_text(roots)?,
+    })
 }
 
 #[cfg(test)]

@@ -115,7 +115,8 @@ impl Keyring {
     /// values sealed with it are rejected.
     pub fn in_use(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> DataKey<'_> {
         let is_usable = |key_epoch: Epoch| key_epoch != epoch || self.has((epoch, digest));
-        let entry = self.keys.iter().rfind(|(key_epoch, _)| *key_epoch <= epoch && is_usable(*key_epoch));
+        let entry =
+            self.keys.iter().rfind(|(key_epoch, _)| *key_epoch <= epoch && is_usable(*key_epoch));
         let first = || self.keys.first().expect("a keyring is never empty");
         let (key_epoch, key) = entry.unwrap_or_else(first);
         let epoch = if is_usable(*key_epoch) { *key_epoch } else { INVALID_EPOCH };

@@ -11,8 +11,8 @@ use coffer_os::entropy;
 use parking_lot::{Mutex, RwLock};
 use zeroize::Zeroizing;
 
+use super::dir::{Dir, replace, replace_and_wipe};
 use super::disk_key::DiskKey;
-use super::folder::{Folder, replace, replace_and_wipe};
 use super::keyring::{self, Keyring};
 use crate::keyring::ExportedKeys;
 
@@ -32,22 +32,17 @@ pub struct Keys {
     ring: RwLock<Arc<Keyring>>,
     /// Held while the keyring changes. The file is updated before the in-memory copy.
     changing: Mutex<()>,
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     disk_key: Arc<DiskKey>,
     context: Vec<u8>,
 }
 
 impl Keys {
     /// Wraps a keyring that was just read from or written to disk.
-    pub fn new(
-        ring: Keyring,
-        dir: Arc<dyn Folder>,
-        disk_key: Arc<DiskKey>,
-        context: Vec<u8>,
-    ) -> Self {
+    pub fn new(ring: Keyring, dir: Arc<dyn Dir>, disk_key: Arc<DiskKey>, context: Vec<u8>) -> Self {
         let ring = RwLock::new(Arc::new(ring));
         let changing = Mutex::new(());
-        Self { ring, changing, folder: dir, disk_key, context }
+        Self { ring, changing, dir, disk_key, context }
     }
 
     /// Returns the current keyring.
@@ -107,7 +102,7 @@ impl Keys {
     /// Adds the leader's keys, and flushes them before returning. Keys that were destroyed locally
     /// are not restored. If two leaders chose the same epoch, the sender's key wins, unless the
     /// epoch is `in_use` or older.
-    pub fn take(&self, keys: &ExportedKeys, in_use: Epoch) -> Result<(), KeyChangeError> {
+    pub fn import(&self, keys: &ExportedKeys, in_use: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let ring = self.ring();
         let oldest = ring.epochs().next();
@@ -131,7 +126,7 @@ impl Keys {
     pub fn rewrite(&self) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let file = self.ring().to_file(self.disk_key.expose(), &self.context, entropy::random());
-        Ok(replace_and_wipe(self.folder.as_ref(), keyring::NAME, &file)?)
+        Ok(replace_and_wipe(self.dir.as_ref(), keyring::NAME, &file)?)
     }
 
     fn persist(&self, ring: Keyring) -> Result<(), KeyChangeError> {
@@ -141,7 +136,7 @@ impl Keys {
         #[cfg(not(debug_assertions))]
         let should_write = true;
         if should_write {
-            replace(self.folder.as_ref(), keyring::NAME, &file)?;
+            replace(self.dir.as_ref(), keyring::NAME, &file)?;
         }
         *self.ring.write() = Arc::new(ring);
         Ok(())
@@ -151,13 +146,13 @@ impl Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::RealFolder;
+    use crate::dir::RealDir;
 
     /// Two leaders generated keys for the same epoch, and the other leader's key came into use.
     #[test]
     fn other_leaders_key_replaces_conflicting_local_key() {
-        let home = coffer_testkit::folder();
-        let dir = RealFolder::open(home.path()).unwrap();
+        let home = coffer_testkit::temp_dir();
+        let dir = RealDir::open(home.path()).unwrap();
         let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let local_ring = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
@@ -168,8 +163,11 @@ mod tests {
             let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];
             keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()
         };
-        keys.take(&exported([1, 3]), Epoch(2)).unwrap();
-        assert!(!keys.ring().has(active_key), "a key in use is replaced only if the digest matches");
+        keys.import(&exported([1, 3]), Epoch(2)).unwrap();
+        assert!(
+            !keys.ring().has(active_key),
+            "a key in use is replaced only if the digest matches"
+        );
         assert!(
             !keys.import_matching(&exported([1, 2]), active_key).unwrap(),
             "a peer with the same wrong key cannot help"
@@ -181,10 +179,10 @@ mod tests {
             Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(active_key),
             "the key is also on disk"
         );
-        keys.take(&exported([1, 2]), Epoch(1)).unwrap();
+        keys.import(&exported([1, 2]), Epoch(1)).unwrap();
         assert!(!keys.ring().has(active_key), "before it is in use, the sender's key wins");
         keys.drop_before(Epoch(2)).unwrap();
-        keys.take(&exported([1, 2]), Epoch(2)).unwrap();
+        keys.import(&exported([1, 2]), Epoch(2)).unwrap();
         assert!(keys.ring().key(Epoch(1)).is_none(), "a destroyed key stays destroyed");
     }
 }

@@ -1,8 +1,8 @@
 //! The files in a manager's state directory: keys, the log and snapshots.
 //! `docs/reference/formats.md` specifies their formats.
 
+pub mod dir;
 pub mod disk_key;
-pub mod folder;
 pub mod home;
 pub mod identity;
 pub mod keyring;

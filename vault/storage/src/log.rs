@@ -24,7 +24,7 @@ pub use writer::{Fault, LogWriter, Renewal, Submission};
 
 use std::sync::Arc;
 
-use super::folder::Folder;
+use super::dir::Dir;
 use super::watch::Pulse;
 
 /// The log's size settings.
@@ -43,17 +43,17 @@ pub struct Options {
 #[derive(Clone)]
 pub struct LogLocation {
     /// The directory with the segments.
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
     /// The file that records the newest segment's number. It is stored outside the segment
     /// directory, so that replacing that directory with an older copy can be detected.
     pub mark: MarkFile,
 }
 
-impl<F: Folder + 'static> From<Arc<F>> for LogLocation {
+impl<F: Dir + 'static> From<Arc<F>> for LogLocation {
     /// Stores the mark file next to the segments, for logs that have only one directory.
     fn from(dir: Arc<F>) -> Self {
-        let dir: Arc<dyn Folder> = dir;
-        Self { mark: MarkFile { folder: Arc::clone(&dir), name: "mark".to_owned() }, folder: dir }
+        let dir: Arc<dyn Dir> = dir;
+        Self { mark: MarkFile { dir: Arc::clone(&dir), name: "mark".to_owned() }, dir }
     }
 }
 
@@ -104,15 +104,15 @@ pub fn open_with(
     let (recovered, tail) = recover::recover(&location, &key, options.keep_bytes, visit)?;
     let mark = location.mark.renew(&key, tail.last_number, entropy());
     let mark = mark.map_err(|source| error::io_error("updating", &location.mark.name, source))?;
-    let dir = location.folder;
-    let setup = writer::WriterSetup { folder: dir, key, options, entropy, fault, tail, mark, pulse };
+    let dir = location.dir;
+    let setup = writer::WriterSetup { dir, key, options, entropy, fault, tail, mark, pulse };
     Ok((recovered, LogWriter::start(setup)?))
 }
 
 /// Verifies a whole log without starting a segment, so it is safe while the log is being written.
 /// Returns only the last entry. Checks `should_continue` at each segment, to allow cancellation.
 pub fn verify(
-    dir: &dyn Folder,
+    dir: &dyn Dir,
     key: &LogKey,
     should_continue: &dyn Fn() -> bool,
 ) -> Result<Recovered, LogError> {
@@ -121,7 +121,7 @@ pub fn verify(
 
 /// Like `verify`, but also passes every entry to `visit`.
 pub fn read_all(
-    dir: &dyn Folder,
+    dir: &dyn Dir,
     key: &LogKey,
     visit: EntryVisitor<'_>,
     should_continue: &dyn Fn() -> bool,

@@ -48,7 +48,9 @@ impl Membership {
         if body.len() != BODY_BYTES {
             return Err(content_error());
         }
-        let text_at = |offset: usize| std::str::from_utf8(&body[offset..offset + 25]).map_err(|_| content_error());
+        let text_at = |offset: usize| {
+            std::str::from_utf8(&body[offset..offset + 25]).map_err(|_| content_error())
+        };
         Ok(Self {
             cluster: ClusterId::parse(text_at(0)?).map_err(|_| content_error())?,
             node: NodeId::parse(text_at(25)?).map_err(|_| content_error())?,

@@ -11,28 +11,35 @@ use coffer_os::entropy;
 use coffer_pki::key::{KeyError, SigningKey};
 use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 
-use super::folder::{Folder, replace};
+use super::dir::{Dir, replace};
 use super::node::Membership;
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "rollovers";
 
 /// Reads the rollovers. Returns an empty list if the node has never changed its key.
-pub fn read(dir: &dyn Folder) -> Vec<Rollover> {
+pub fn read(dir: &dyn Dir) -> Vec<Rollover> {
     dir.read(NAME).map_or_else(|_| Vec::new(), |file| parse(&file))
 }
 
 /// Appends a signature on `next` by the private key `current`, unless they are the same key. Call
 /// this before `next` is used.
-pub fn append(dir: &dyn Folder, membership: Membership, current: &[u8], next: &[u8]) -> io::Result<()> {
-    let Some(rollover) = sign(membership, current, next).map_err(io::Error::other)? else { return Ok(()) };
+pub fn append(
+    dir: &dyn Dir,
+    membership: Membership,
+    current: &[u8],
+    next: &[u8],
+) -> io::Result<()> {
+    let Some(rollover) = sign(membership, current, next).map_err(io::Error::other)? else {
+        return Ok(());
+    };
     let mut rollovers = read(dir);
     rollovers.push(rollover);
     replace(dir, NAME, &to_file(&rollovers[rollovers.len().saturating_sub(ROLLOVERS_MAX)..]))
 }
 
 /// Copies the file into the directory for this node's next role.
-pub fn copy(from: &dyn Folder, to: &dyn Folder) -> io::Result<()> {
+pub fn copy(from: &dyn Dir, to: &dyn Dir) -> io::Result<()> {
     replace(to, NAME, &to_file(&read(from)))
 }
 
@@ -41,7 +48,9 @@ fn sign(membership: Membership, current: &[u8], next: &[u8]) -> Result<Option<Ro
     let current = SigningKey::parse(current, &random)?;
     let next = SigningKey::parse(next, &random)?.public_key().digest();
     let node = (membership.cluster.as_str(), membership.node.as_str());
-    (current.public_key().digest() != next).then(|| Rollover::sign(&current, node, next)).transpose()
+    (current.public_key().digest() != next)
+        .then(|| Rollover::sign(&current, node, next))
+        .transpose()
 }
 
 /// Encodes the file.

@@ -29,9 +29,9 @@ pub enum FileError {
     #[error("{file}: offset 0: wrong file type")]
     OtherMagic { file: &'static str },
     #[error(
-        "{file}: offset 8: format version {found} is not supported; this program reads up to {known}"
+        "{file}: offset 8: format version {found} is not supported; this program reads up to {supported}"
     )]
-    OtherVersion { file: &'static str, found: u16, known: u16 },
+    OtherVersion { file: &'static str, found: u16, supported: u16 },
     #[error("{file}: offset {offset}: invalid length or reserved bytes")]
     Length { file: &'static str, offset: usize },
     #[error("{file}: offset {offset}: cannot decrypt: damaged, or belongs to another node")]
@@ -147,7 +147,11 @@ fn checked_body<'a>(
     }
     let version = u16::from_le_bytes(array(file, 8));
     if version != format.version {
-        return Err(FileError::OtherVersion { file: name, found: version, known: format.version });
+        return Err(FileError::OtherVersion {
+            file: name,
+            found: version,
+            supported: format.version,
+        });
     }
     if file[10..12] != [0, 0] {
         return Err(FileError::Length { file: name, offset: 10 });
@@ -161,7 +165,10 @@ fn checked_body<'a>(
 
 /// Returns the `N` bytes at `offset`. The caller must have checked the length.
 pub fn array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
-    bytes.get(offset..offset + N).and_then(|part| part.try_into().ok()).expect("the length was checked")
+    bytes
+        .get(offset..offset + N)
+        .and_then(|part| part.try_into().ok())
+        .expect("the length was checked")
 }
 
 #[cfg(test)]

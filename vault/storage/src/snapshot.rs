@@ -16,7 +16,7 @@ use coffer_core::keys::seal::{DataKey, Epoch};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use super::folder::{Folder, StoredFile};
+use super::dir::{Dir, StoredFile};
 use super::keyring::Keyring;
 use super::pace::Pace;
 use super::seal::array;
@@ -89,7 +89,7 @@ impl Sealing {
 
 /// A writer for a snapshot file. The file gets its final name only in `finish`.
 pub struct SnapshotWriter {
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     name: String,
     file: Arc<dyn StoredFile>,
     sealing: Sealing,
@@ -104,7 +104,7 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     /// Creates a temporary snapshot file and writes its header. The salt must be random.
     pub fn create(
-        dir: Arc<dyn Folder>,
+        dir: Arc<dyn Dir>,
         name: &str,
         key: DataKey<'_>,
         cluster: ClusterId,
@@ -129,7 +129,7 @@ impl SnapshotWriter {
         let piece = 0;
         let buffer = Vec::new();
         let flushed = 0;
-        let mut writer = Self { folder: dir, name, file, sealing, offset, piece, buffer, flushed, pace };
+        let mut writer = Self { dir, name, file, sealing, offset, piece, buffer, flushed, pace };
         writer.start_piece();
         Ok(writer)
     }
@@ -173,8 +173,8 @@ impl SnapshotWriter {
     pub fn finish(mut self) -> io::Result<()> {
         self.write_piece(true)?;
         self.file.flush_and_forget()?;
-        self.folder.rename(&format!("{}.new", self.name), &self.name)?;
-        self.folder.flush()
+        self.dir.rename(&format!("{}.new", self.name), &self.name)?;
+        self.dir.flush()
     }
 }
 
@@ -188,7 +188,8 @@ pub fn read_records(
 ) -> Result<(), SnapshotError> {
     let file = || name.to_owned();
     let mut source = Source { bytes: io::BufReader::with_capacity(READ_BYTES, bytes), offset: 0 };
-    let io_error = |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
+    let io_error =
+        |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
     let mut head = Vec::new();
     let is_complete = source.take(HEAD_BYTES, &mut head).map_err(io_error(0))?;
     if !is_complete || head[..8] != *MAGIC {
@@ -207,7 +208,8 @@ pub fn read_records(
     for piece in 0.. {
         let offset = source.offset;
         let damaged = || SnapshotError::Damaged { file: file(), offset };
-        let opened = open_piece(&sealing, piece, &mut source, &mut body).map_err(io_error(offset))?;
+        let opened =
+            open_piece(&sealing, piece, &mut source, &mut body).map_err(io_error(offset))?;
         let is_last = opened.ok_or_else(damaged)?;
         split_records(&body, &mut visit).ok_or_else(damaged)?;
         if is_last {
@@ -251,7 +253,9 @@ fn open_piece(
     }
     let head: [u8; PIECE_HEAD] = array(body, 0);
     let length = usize::try_from(u32::from_le_bytes(array(&head, 0))).ok();
-    let Some(sealed_len) = length.and_then(|length| length.checked_add(TAG)) else { return Ok(None) };
+    let Some(sealed_len) = length.and_then(|length| length.checked_add(TAG)) else {
+        return Ok(None);
+    };
     if !source.take(sealed_len, body)? {
         return Ok(None);
     }
@@ -285,7 +289,7 @@ fn as_u64(bytes: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::RealFolder;
+    use crate::dir::RealDir;
 
     fn keyring() -> Keyring {
         Keyring::first(|key| key.fill(3)).unwrap()
@@ -296,8 +300,8 @@ mod tests {
     }
 
     fn file_of(records: &[Vec<u8>]) -> Vec<u8> {
-        let temp = coffer_testkit::folder();
-        let dir: Arc<dyn Folder> = Arc::new(RealFolder::open(temp.path()).unwrap());
+        let temp = coffer_testkit::temp_dir();
+        let dir: Arc<dyn Dir> = Arc::new(RealDir::open(temp.path()).unwrap());
         let ring = keyring();
         let mut writer =
             SnapshotWriter::create(Arc::clone(&dir), "s", ring.newest(), cluster(1), [4; 32])

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::folder::Folder;
+use super::dir::Dir;
 
 const PREFIX: &str = "unlock-key.";
 
@@ -13,13 +13,13 @@ pub fn name(version: u32) -> String {
 }
 
 /// Lists the names of all copies, including partly written ones.
-pub fn list(dir: &dyn Folder) -> io::Result<Vec<String>> {
+pub fn list(dir: &dyn Dir) -> io::Result<Vec<String>> {
     Ok(dir.names()?.into_iter().filter(|name| name.starts_with(PREFIX)).collect())
 }
 
 /// Removes all copies except those of the `kept` versions, which a concurrent write may be
 /// creating.
-pub fn retain(dir: &dyn Folder, kept: &[u32]) -> io::Result<()> {
+pub fn retain(dir: &dyn Dir, kept: &[u32]) -> io::Result<()> {
     for file_name in list(dir)? {
         if !kept.iter().any(|version| name(*version) == file_name.trim_end_matches(".new")) {
             // If the previous daemon was killed right after it replaced `disk.key`, a power loss

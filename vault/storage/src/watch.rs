@@ -203,7 +203,10 @@ impl Monitor {
     fn mark_responsive(&self) {
         if let DiskState::Hangs { since } = self.state_sender.send_replace(DiskState::Responsive) {
             let elapsed = since.elapsed();
-            tracing::warn!("the disk is responding again, after at most {} ms", elapsed.as_millis());
+            tracing::warn!(
+                "the disk is responding again, after at most {} ms",
+                elapsed.as_millis()
+            );
         }
     }
 }

@@ -21,7 +21,7 @@ pub struct Peer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerAddresses {
     /// This node's address, as `IP:PORT`.
-    pub own: String,
+    pub local_addr: String,
     pub managers: Vec<Peer>,
 }
 
@@ -29,7 +29,7 @@ impl WorkerAddresses {
     /// Encodes and seals the file. The nonce must be random.
     pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
         let mut body = Vec::new();
-        put(&mut body, &self.own);
+        put(&mut body, &self.local_addr);
         let count = u16::try_from(self.managers.len()).expect("there are at most 64 managers");
         body.extend_from_slice(&count.to_le_bytes());
         for manager in &self.managers {
@@ -55,7 +55,7 @@ impl WorkerAddresses {
             managers.push(Peer { node_id, addr });
             rest = tail;
         }
-        rest.is_empty().then_some(Self { own: local_addr, managers })
+        rest.is_empty().then_some(Self { local_addr, managers })
     }
 }
 
@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn worker_file_round_trips_and_rejects_corruption() {
         let manager = Peer { node_id: "n".into(), addr: "192.0.2.1:2377".into() };
-        let addresses = WorkerAddresses { own: "192.0.2.9:2377".into(), managers: vec![manager] };
+        let addresses =
+            WorkerAddresses { local_addr: "192.0.2.9:2377".into(), managers: vec![manager] };
         let file = addresses.to_file(&[1; 32], b"node", [2; 24]);
         coffer_testkit::assert_golden("worker", &file);
         assert_eq!(WorkerAddresses::parse(&[1; 32], b"node", &file).as_ref(), Ok(&addresses));

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The maximum number of buffered bytes. Beyond this, data is sent immediately.
-const HELD_BYTES_MAX: usize = 32 << 10;
+const BUFFER_BYTES_MAX: usize = 32 << 10;
 
 /// A stream that buffers writes until its task is polled again, which gives other ready tasks a
 /// chance to add more. It relies on an HTTP/2 task reading at the start of each poll and flushing
@@ -16,13 +16,13 @@ const HELD_BYTES_MAX: usize = 32 << 10;
 pub struct Corked<S> {
     stream: S,
     /// The buffered bytes. The buffer is freed, and therefore wiped, each time it is sent.
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     /// The number of buffered bytes already sent.
     sent: usize,
     /// The number of times the task has been polled.
     run: u64,
     /// The poll in which a flush was deferred.
-    put_off: Option<u64>,
+    deferred_in: Option<u64>,
     /// Whether anything was written since the last flush.
     is_new: bool,
     /// Whether flushes are sent immediately.
@@ -32,7 +32,7 @@ pub struct Corked<S> {
 impl<S> Corked<S> {
     pub fn new(stream: S) -> Self {
         let buffer = Vec::new();
-        Self { stream, held: buffer, sent: 0, run: 0, put_off: None, is_new: false, is_open: false }
+        Self { stream, buffer, sent: 0, run: 0, deferred_in: None, is_new: false, is_open: false }
     }
 
     /// Stops deferring flushes, for protocols that do not flush a second time.
@@ -48,15 +48,15 @@ impl<S> Corked<S> {
 impl<S: AsyncWrite + Unpin> Corked<S> {
     /// Sends the buffered bytes.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.held.len() {
-            let rest = &self.held[self.sent..];
+        while self.sent < self.buffer.len() {
+            let rest = &self.buffer[self.sent..];
             match ready!(Pin::new(&mut self.stream).poll_write(context, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 n => self.sent += n,
             }
         }
-        self.held = Vec::new();
-        (self.sent, self.put_off) = (0, None);
+        self.buffer = Vec::new();
+        (self.sent, self.deferred_in) = (0, None);
         Poll::Ready(Ok(()))
     }
 
@@ -64,9 +64,9 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
     /// later flush in the same poll can be deferred only if it follows a new write.
     fn can_wait(&mut self, context: &Context<'_>) -> bool {
         let is_new = std::mem::take(&mut self.is_new);
-        match self.put_off {
+        match self.deferred_in {
             None => {
-                self.put_off = Some(self.run);
+                self.deferred_in = Some(self.run);
                 context.waker().wake_by_ref();
                 true
             }
@@ -92,19 +92,19 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.held.len() + bytes.len() > HELD_BYTES_MAX {
+        if self.buffer.len() + bytes.len() > BUFFER_BYTES_MAX {
             ready!(self.poll_send(context))?;
         }
-        if bytes.len() > HELD_BYTES_MAX {
+        if bytes.len() > BUFFER_BYTES_MAX {
             return Pin::new(&mut self.stream).poll_write(context, bytes);
         }
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         self.is_new = true;
         Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.held.is_empty() {
+        if !self.buffer.is_empty() {
             if !self.is_open && self.can_wait(context) {
                 return Poll::Ready(Ok(()));
             }
@@ -207,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn data_arrives_in_order_under_backpressure() {
         let (mut stream, mut remote) = corked(1_000);
-        let sizes = [1, 10, 999, 5_000, HELD_BYTES_MAX, 3 * HELD_BYTES_MAX + 1, 0, 2];
+        let sizes = [1, 10, 999, 5_000, BUFFER_BYTES_MAX, 3 * BUFFER_BYTES_MAX + 1, 0, 2];
         let expected: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
         let payload = expected.clone();
         let sender = tokio::spawn(async move { send(&mut stream, &payload, &sizes).await });

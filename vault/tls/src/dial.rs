@@ -157,7 +157,8 @@ pub(super) async fn connect(
     stream.set_nodelay()?;
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
     let handshake = TlsConnector::from(config).connect(name, stream);
-    let result = timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await.map_err(timeout_error)?;
+    let result =
+        timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await.map_err(timeout_error)?;
     result.map(Corked::new)
 }
 

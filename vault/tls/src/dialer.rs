@@ -77,11 +77,11 @@ impl<F: Future<Output: Send + 'static> + Send + 'static> Executor<F> for Runtime
 impl Dialer {
     /// Creates a dialer that authenticates with the peer key in `tls`.
     pub fn new(tls: Arc<Tls>) -> Self {
-        Self { tls: Some(tls), ..Self::nowhere() }
+        Self { tls: Some(tls), ..Self::disconnected() }
     }
 
     /// Creates a dialer that never connects, for tests of a single manager.
-    pub fn nowhere() -> Self {
+    pub fn disconnected() -> Self {
         let (directory, is_raft_started) = Default::default();
         Self {
             tls: None,
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn old_address_is_not_reused_after_repromotion() {
-        let dialer = Dialer::nowhere();
+        let dialer = Dialer::disconnected();
         let id = NodeId::from_entropy([1; 17]);
         dialer.set_address(id, 7, "192.0.2.1:2377");
         let promoted =

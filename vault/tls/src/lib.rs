@@ -98,7 +98,7 @@ impl Tls {
     }
 
     /// Replaces the credentials for all new connections.
-    pub fn exchange(&self, credentials: &Credentials) -> Result<(), TlsError> {
+    pub fn replace_credentials(&self, credentials: &Credentials) -> Result<(), TlsError> {
         let next = TlsConfigs::new(credentials, &self.rules)?;
         *self.current.write() = next;
         Ok(())
@@ -115,7 +115,9 @@ impl Tls {
         if hello.server_name() == Some(PEER_LINK) {
             return self.peer.read().as_ref().map(|peer| Arc::clone(&peer.server));
         }
-        let is_returning = hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_RETURN));
+        let is_returning = hello
+            .alpn()
+            .is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_RETURN));
         Some(if is_returning { self.current().returning_server } else { self.server() })
     }
 
@@ -125,7 +127,7 @@ impl Tls {
     }
 
     /// Returns a client configuration that only trusts servers with one of these keys.
-    pub fn client_of(&self, keys: Vec<KeyDigest>) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn pinned_client(&self, keys: Vec<KeyDigest>) -> Result<Arc<ClientConfig>, TlsError> {
         let current = self.current();
         let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.rules))?;
         let mut client = ClientConfig::clone(&current.client);
@@ -338,7 +340,7 @@ mod tests {
     async fn new_connections_use_replaced_credentials() {
         let tls = Tls::new(&credentials("node1")).unwrap();
         let next = credentials("node1");
-        tls.exchange(&next).unwrap();
+        tls.replace_credentials(&next).unwrap();
         assert_eq!(handshake(&tls, joining(&next.roots).unwrap(), "swarm-ca").await, Some(false));
         assert_eq!(tls.roots().as_ref(), next.roots);
     }

@@ -48,7 +48,9 @@ impl PeerTls {
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKey))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&certified_key))));
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(
+                &certified_key,
+            ))));
         // A resumed session would skip the proof of key possession.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -57,7 +59,9 @@ impl PeerTls {
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(RawKey))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(certified_key)));
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+                certified_key,
+            )));
         client.resumption = Resumption::disabled();
         client.alpn_protocols = vec![ALPN.to_vec()];
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })

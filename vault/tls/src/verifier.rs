@@ -141,7 +141,8 @@ impl ServerCertVerifier for PinnedKeyVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
+        let verified =
+            self.verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
         let claim = Claim::of(end_entity).map_err(certificate_error)?;
         if self.keys.contains(&claim.key) {
             Ok(verified)

@@ -12,8 +12,8 @@ use axum::extract::State;
 use axum::routing::get;
 use coffer_core::time::Timestamp;
 use coffer_proto::v1;
-use coffer_proto::v1::audit_answer::Answer;
 use coffer_proto::v1::audit_client::AuditClient;
+use coffer_proto::v1::audit_response::Part;
 use tonic::{Response, Status};
 
 use crate::cluster::{Channel, Cluster};
@@ -67,10 +67,10 @@ impl Records {
         let mut stream = AuditClient::new(channel).query(query).await?.into_inner();
         let mut records = Self::default();
         while let Some(message) = stream.message().await? {
-            match message.answer {
-                Some(Answer::Record(record)) => records.rows.push(record),
-                Some(Answer::Missing(text) | Answer::Notice(text)) => records.notices.push(text),
-                Some(Answer::Cursor(_)) | None => {}
+            match message.part {
+                Some(Part::Record(record)) => records.rows.push(record),
+                Some(Part::Missing(text) | Part::Notice(text)) => records.notices.push(text),
+                Some(Part::Cursor(_)) | None => {}
             }
         }
         records.rows.reverse();
@@ -111,7 +111,8 @@ impl HtmlSafe for History {}
 
 impl History {
     pub(crate) async fn load(cluster: &Cluster, kind: &str, name: &str) -> Self {
-        let records = tokio::time::timeout(HISTORY_TIMEOUT, Self::latest(cluster, kind, name)).await;
+        let records =
+            tokio::time::timeout(HISTORY_TIMEOUT, Self::latest(cluster, kind, name)).await;
         let message = "A manager is slow to respond. Open the audit log to wait for it.";
         let records = records.unwrap_or_else(|_| Err(Status::deadline_exceeded(message).into()));
         Self { now: cluster.now(), link: url("audit", &[("object", name)]), found: records }
@@ -125,7 +126,9 @@ impl History {
             let mut records = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
             // Objects of other kinds may have the same name.
             records.rows.retain_mut(|record| {
-                record.objects.retain(|object| object.kind == kind && object.name.eq_ignore_ascii_case(name));
+                record
+                    .objects
+                    .retain(|object| object.kind == kind && object.name.eq_ignore_ascii_case(name));
                 !record.objects.is_empty()
             });
             records.rows.truncate(HISTORY_SIZE.into());

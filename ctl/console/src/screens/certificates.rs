@@ -124,7 +124,8 @@ async fn timeline(
 ) -> Result<Page, ConsoleError> {
     let request = v1::TimelineRequest { show: selection.show.clone(), offset: selection.offset };
     let timeline = call!(cluster, CertificatesClient::timeline(request)).await?;
-    let rows = timeline.entries.iter().map(|entry| CertificateRow::new(entry, cluster.now())).collect();
+    let rows =
+        timeline.entries.iter().map(|entry| CertificateRow::new(entry, cluster.now())).collect();
     let page = TimelinePage { selection, timeline, rows };
     Ok(Page::new(Section::Certificates, "Certificates", &page))
 }

@@ -166,7 +166,7 @@ fn render(
     };
     let ancestors = prefix.match_indices('/').filter_map(|(index, _)| prefix.get(..=index));
     let mut crumbs: Vec<_> = std::iter::once("").chain(ancestors).map(folder_link).collect();
-    let to_row = |value: &v1::Value| {
+    let to_row = |value: &v1::Secret| {
         let v1::SecretSpec { name, labels, .. } = value.spec();
         let text = name.strip_prefix(&prefix).unwrap_or(name).to_owned();
         Row {

@@ -36,7 +36,8 @@ async fn page(State(cluster): State<Cluster>) -> Result<Page, ConsoleError> {
 async fn feed(State(cluster): State<Cluster>) -> Response {
     let stream_cluster = cluster.clone();
     let fragments = stream::once(async move {
-        let summaries = call!(stream_cluster, MonitorClient::overview(v1::MonitorRequest {})).await?;
+        let summaries =
+            call!(stream_cluster, MonitorClient::overview(v1::MonitorRequest {})).await?;
         let render = move |summary| Overview { summary, now: stream_cluster.now() }.to_string();
         Ok::<_, ConsoleError>(summaries.map_ok(render).err_into::<ConsoleError>().boxed())
     });

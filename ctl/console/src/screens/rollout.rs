@@ -218,8 +218,10 @@ fn headline(rollout: &v1::Rollout) -> String {
         return "No task holds it".to_owned();
     }
     let mut recipients = rollout.groups.iter().flat_map(|group| &group.recipients);
-    let total_text =
-        count(total, if recipients.all(|recipient| recipient.kind == "task") { "task" } else { "holder" });
+    let total_text = count(
+        total,
+        if recipients.all(|recipient| recipient.kind == "task") { "task" } else { "holder" },
+    );
     let verb = if reached == 1 { "has" } else { "have" };
     format!("{} of {total_text} {verb} version {}", number(reached), rollout.target)
 }
@@ -234,7 +236,7 @@ fn remainder(tally: RolloutTally, is_canary: bool) -> String {
 }
 
 /// Reports a canary that did not pass, until a later version replaces it.
-fn canary_notice(value: &v1::Value, now: i64) -> Option<Notice> {
+fn canary_notice(value: &v1::Secret, now: i64) -> Option<Notice> {
     let v1::Canary { version, state, reason, ended_at } = value.canary.as_ref()?;
     if value.current == *version || value.versions.iter().any(|other| other.number > *version) {
         return None;
@@ -249,7 +251,7 @@ fn canary_notice(value: &v1::Value, now: i64) -> Option<Notice> {
 }
 
 /// Reports a version that is waiting for an operator, rather than for a canary or a schedule.
-fn pending_notice(value: &v1::Value, target: u32) -> Option<Notice> {
+fn pending_notice(value: &v1::Secret, target: u32) -> Option<Notice> {
     let is_pending = |version: &&v1::Version| version.labels.iter().any(|label| label == "pending");
     let number = value.versions.iter().find(is_pending)?.number;
     let is_idle = value.rotation.as_ref().is_none_or(|schedule| schedule.step == "idle");
@@ -258,8 +260,8 @@ fn pending_notice(value: &v1::Value, target: u32) -> Option<Notice> {
     (is_idle && number != target).then_some(Notice { tone: Tone::Info, title, at: None, lines })
 }
 
-fn schedule_notice(value: &v1::Value) -> Option<Notice> {
-    let v1::RotationStatus { step, trouble: problem, .. } = value.rotation.as_ref()?;
+fn schedule_notice(value: &v1::Secret) -> Option<Notice> {
+    let v1::RotationStatus { step, problem, .. } = value.rotation.as_ref()?;
     let tone = if problem.is_empty() { Tone::Info } else { Tone::Warn };
     let (tone, activity) = match step.as_str() {
         "waiting" => (tone, "is waiting to create the next version"),
@@ -273,7 +275,7 @@ fn schedule_notice(value: &v1::Value) -> Option<Notice> {
     Some(Notice { tone, title, at: None, lines: vec![problem.clone()] })
 }
 
-fn blind_spot_notice(value: &v1::Value) -> Option<Notice> {
+fn blind_spot_notice(value: &v1::Secret) -> Option<Notice> {
     let title = "The list of holders may be incomplete".to_owned();
     let lines = examples(&value.blind_spots);
     (!lines.is_empty()).then_some(Notice { tone: Tone::Warn, title, at: None, lines })
@@ -306,11 +308,12 @@ fn full_name(recipient: &RolloutRecipient) -> String {
 }
 
 fn description(recipient: &RolloutRecipient) -> String {
-    let RolloutRecipient { held, wanted: desired, also_held, reason, .. } = recipient;
+    let RolloutRecipient { held, desired, also_held, reason, .. } = recipient;
     let version = if *held == 0 { "no version".to_owned() } else { format!("version {held}") };
     let mut parts = vec![format!("{} has {version}", full_name(recipient))];
     parts.extend(also_held.iter().map(|other| format!(" and also {other}")));
-    parts.extend((desired != held && *desired != 0).then(|| format!(", but should have {desired}")));
+    parts
+        .extend((desired != held && *desired != 0).then(|| format!(", but should have {desired}")));
     parts.extend((!reason.is_empty()).then(|| format!(": {reason}")));
     parts.concat()
 }

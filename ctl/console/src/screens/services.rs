@@ -101,7 +101,11 @@ impl Summary {
         let (task_count, state) = service.job.map_or(running, |job| (job.completed, "completed"));
         Self {
             status: status(&service),
-            progress: format!("{} of {} {state}", number(task_count), number(service.desired_tasks)),
+            progress: format!(
+                "{} of {} {state}",
+                number(task_count),
+                number(service.desired_tasks)
+            ),
             updated: Moment::new(now, service.updated_at),
             spec: service.spec.unwrap_or_default(),
         }
@@ -116,7 +120,10 @@ impl Summary {
         let mut names: Vec<_> = self.spec.grants.iter().map(|grant| grant.name.clone()).collect();
         names.sort();
         names.extend(
-            self.spec.certificates.iter().map(|certificate| format!("{} certificate", certificate.profile)),
+            self.spec
+                .certificates
+                .iter()
+                .map(|certificate| format!("{} certificate", certificate.profile)),
         );
         names.dedup();
         examples(&names)

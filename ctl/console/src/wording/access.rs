@@ -40,13 +40,13 @@ pub fn additions(request: &AccessRequest) -> Vec<String> {
     }
     let lines = request.effects.iter().map(|effect| {
         let expiry_note = if effect.from.is_some() { ", with a later expiry" } else { "" };
-        format!("{}{expiry_note}{}", right(effect), objects(effect))
+        format!("{}{expiry_note}{}", format_permission(effect), objects(effect))
     });
     lines.collect()
 }
 
 /// Formats a permission, such as `see, read on secret/shop-* except shop-db`.
-pub fn right(effect: &Effect) -> String {
+pub fn format_permission(effect: &Effect) -> String {
     let Effect { verbs, kind, names, except, .. } = effect;
     let slash = if names.is_empty() { "" } else { "/" };
     let except =
@@ -59,13 +59,14 @@ pub fn objects(effect: &Effect) -> String {
     effect
         .objects
         .as_ref()
-        .map(|objects| format!(" (today: {})", listed(objects)))
+        .map(|objects| format!(" (today: {})", format_sample(objects)))
         .unwrap_or_default()
 }
 
-pub fn listed(sample: &Sample) -> String {
+pub fn format_sample(sample: &Sample) -> String {
     let first = sample.first.join(", ");
-    let omitted = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
+    let omitted =
+        sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
     match (sample.count, omitted, sample.is_truncated) {
         (0, _, false) => "none".to_owned(),
         (0, _, true) => "not counted".to_owned(),

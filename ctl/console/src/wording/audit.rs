@@ -39,7 +39,11 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
             format!("task {}", short(&open.task))
         };
         let actor = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
-        notes.extend([format!("{actor}on {}", host(record)), open.program.clone(), open.gap.clone()]);
+        notes.extend([
+            format!("{actor}on {}", host(record)),
+            open.program.clone(),
+            open.gap.clone(),
+        ]);
     }
     let client = format!("{} {}", record.client_serial, record.client);
     // Put caller-controlled text last, so that it cannot spoof another column.

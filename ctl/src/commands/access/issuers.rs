@@ -39,7 +39,8 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
         }
         IssuerCommand::Rm { force, names } => {
             let client = Client::connect(host).await?;
-            for_each::print_done(&names, async |name| client.remove_issuer(name, force).await).await
+            for_each::run_and_print(&names, async |name| client.remove_issuer(name, force).await)
+                .await
         }
     }
 }

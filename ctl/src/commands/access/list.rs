@@ -122,8 +122,13 @@ pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Resu
 fn holder_row(holder: RightHolder) -> Row {
     let source = via(&holder);
     let binding = holder.binding.unwrap_or_default();
-    let cells =
-        vec![holder.subject, binding.role, binding.names, display::expiry_cell(binding.until), source];
+    let cells = vec![
+        holder.subject,
+        binding.role,
+        binding.names,
+        display::expiry_cell(binding.until),
+        source,
+    ];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 

@@ -38,7 +38,7 @@ pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failu
         PolicyCommand::Plan { exit_code, format, file } => {
             let format = LineFormat::parse(format.as_deref())?;
             let plan = plan(host, &PolicySource::read(&file.path)?).await?;
-            out::progress(format.render(&fields(&plan), || screen(&plan))?)?;
+            out::progress(format.render(&fields(&plan), || format_plan(&plan))?)?;
             if exit_code && !plan.changes.is_empty() {
                 Err(Failure::silent(CODE_DIFFERS))
             } else {
@@ -95,7 +95,8 @@ async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Fa
 }
 
 fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failure> {
-    if let Some((name, line)) = tests.and_then(|source| Some((&source.name, source.file.first_fact_line()?)))
+    if let Some((name, line)) =
+        tests.and_then(|source| Some((&source.name, source.file.first_fact_line()?)))
     {
         return Err(Failure::new(format_args!(
             "{name}: line {line}: a test file may contain only 'can' and 'cannot' lines"
@@ -133,13 +134,13 @@ async fn apply(
     let plan = plan(host, source).await?;
     // The printed plan is the user's only warning of what will change, so stop if it cannot be
     // printed.
-    out::line(screen(&plan))
+    out::line(format_plan(&plan))
         .map_err(|error| Failure::new(format_args!("cannot show the plan: {error}")))?;
     if plan.changes.is_empty() {
         return Ok(());
     }
     if index.is_some_and(|index| index != plan.index) {
-        return Err(stale());
+        return Err(stale_plan_error());
     }
     if !plan.refusal.is_empty() {
         return Err(Failure::new("nothing was changed: you are not allowed to apply this plan"));
@@ -159,9 +160,10 @@ async fn apply(
     match client.apply_policy(&source.text, plan.index).await {
         Ok(()) => Ok(out::progress("Applied.")?),
         Err(error) => {
-            let is_stale = |latest: PolicyPlan| latest.index != plan.index && !latest.changes.is_empty();
+            let is_stale =
+                |latest: PolicyPlan| latest.index != plan.index && !latest.changes.is_empty();
             Err(if client.plan_policy(&source.text).await.is_ok_and(is_stale) {
-                stale()
+                stale_plan_error()
             } else {
                 error.into()
             })
@@ -169,14 +171,14 @@ async fn apply(
     }
 }
 
-fn stale() -> Failure {
+fn stale_plan_error() -> Failure {
     Failure::new(
         "nothing was changed: access has changed since the plan. Run 'coffer access plan' again",
     )
     .with_code(CODE_STALE)
 }
 
-fn screen(plan: &PolicyPlan) -> String {
+fn format_plan(plan: &PolicyPlan) -> String {
     let mut parts = Vec::new();
     if !plan.changes.is_empty() {
         let mut effects: Vec<_> = plan.effects.iter().map(effects::sentence).collect();

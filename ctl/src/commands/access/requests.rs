@@ -62,7 +62,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
             request.id
         )
     };
-    Ok(out::line(format_args!("{}\n{next_step}", screen(&request)))?)
+    Ok(out::line(format_args!("{}\n{next_step}", format_request(&request)))?)
 }
 
 async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
@@ -71,7 +71,9 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     requests.sort_by_key(|request| std::cmp::Reverse(request.until));
     let rows = requests.iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)?;
-    for request in requests.iter().filter(|request| format == Format::Table && request.status == "open") {
+    for request in
+        requests.iter().filter(|request| format == Format::Table && request.status == "open")
+    {
         out::line(format_args!("\n{} adds:\n  {}", request.id, additions(request).join("\n  ")))?;
     }
     Ok(())
@@ -79,7 +81,8 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
 
 fn row(request: &AccessRequest) -> Row {
     let binding = request.binding.clone().unwrap_or_default();
-    let additions_text = if request.status == "open" { additions(request).join("; ") } else { String::new() };
+    let additions_text =
+        if request.status == "open" { additions(request).join("; ") } else { String::new() };
     let cells = vec![
         request.id.clone(),
         binding.subject,
@@ -99,8 +102,10 @@ fn row(request: &AccessRequest) -> Row {
 /// the approval and explain why.
 async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let requests = Client::connect(host).await?.requests().await?;
-    if let Some(request) = requests.iter().find(|request| request.id == id.as_str() && request.status == "open") {
-        out::progress(screen(request))?;
+    if let Some(request) =
+        requests.iter().find(|request| request.id == id.as_str() && request.status == "open")
+    {
+        out::progress(format_request(request))?;
         // The approver usually pastes this command from the requester, so require confirmation
         // after showing what it grants.
         if !yes && !io::stdin().is_terminal() {
@@ -126,7 +131,7 @@ async fn close(host: &Host, id: ObjectId, verdict: Verdict) -> Result<(), Failur
     Ok(out::line(format_args!("Request {id} is {}.", request.status))?)
 }
 
-fn screen(request: &AccessRequest) -> String {
+fn format_request(request: &AccessRequest) -> String {
     let binding = request.binding.clone().unwrap_or_default();
     format!(
         "{} requests the {} role over {} for {}.\nReason: {}\nThis would grant:\n  {}",

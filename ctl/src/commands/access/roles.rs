@@ -60,6 +60,7 @@ fn cell(role: Role, kind: Kind) -> String {
         Verb::Remove => "x",
         Verb::Register => "g",
     };
-    let verbs: Vec<_> = Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(abbreviate).collect();
+    let verbs: Vec<_> =
+        Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(abbreviate).collect();
     if verbs.is_empty() { "-".to_owned() } else { verbs.join(" ") }
 }

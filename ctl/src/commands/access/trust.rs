@@ -16,7 +16,7 @@ use crate::client::{
     self, AccessToken, AddedLogin, Client, IdentityChange, Labels, NewLogin, NewLoginMethod,
     Subject,
 };
-use crate::commands::login::{JWT_VARIABLE, POD_FOLDER};
+use crate::commands::login::{JWT_VARIABLE, POD_DIR};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, shown};
@@ -70,7 +70,8 @@ async fn add(
     let addr = addr.clone().unwrap_or_default();
     let login =
         NewLogin { name: name.to_string(), binding: binding.clone(), addr, method: Some(method) };
-    let existing = client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
+    let existing =
+        client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
     let shared_note = existing.as_ref().map(shared_rights);
     let added = client.add_login(login).await?;
     let Some(binding) = binding else {
@@ -89,7 +90,8 @@ async fn add(
 fn shared_rights(subject: &Subject) -> String {
     let logins = subject.logins.iter().map(|login| format!("logs in with {login}"));
     let tokens = subject.tokens.iter().map(|token| format!("logs in with token {}", token.id));
-    let roles = subject.bindings.iter().map(|binding| format!("is {}", display::role_over_names(binding)));
+    let roles =
+        subject.bindings.iter().map(|binding| format!("is {}", display::role_over_names(binding)));
     let groups = subject.groups.iter().map(|group| format!("is in the group {group}"));
     let name = &subject.name;
     let first =
@@ -105,8 +107,11 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let (added, rights) =
         add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
     let ProgramArgs { name, names, role, .. } = &args.program;
-    let secret =
-        names.as_ref().map(Names::as_str).filter(|pattern| !pattern.ends_with('*')).unwrap_or("NAME");
+    let secret = names
+        .as_ref()
+        .map(Names::as_str)
+        .filter(|pattern| !pattern.ends_with('*'))
+        .unwrap_or("NAME");
     let issuers = Client::connect(host).await?.issuers().await?.into_iter();
     let mut issuers = issuers.filter_map(|listed| Some((listed.issuer?, listed.has_static_keys)));
     let (issuer, has_static_keys) =
@@ -124,7 +129,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
             format!("coffer exec --secret VALUE={} -- ./your-command", quoted(secret))
         }
     };
-    let job = job(&added, &issuer.kind, &login, name.as_str(), &command);
+    let job = job_instructions(&added, &issuer.kind, &login, name.as_str(), &command);
     Ok(out::line(format_args!(
         "{name} logs in with: {login}\nThe issuer is {}{trust_note}.\n{rights}\n\n{job}",
         issuer.url
@@ -132,7 +137,13 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
 }
 
 /// Returns instructions for configuring a CI job or pod to log in with this kind of issuer.
-fn job(added: &AddedLogin, kind: &str, jwt: &JwtLogin, name: &str, command: &str) -> String {
+fn job_instructions(
+    added: &AddedLogin,
+    kind: &str,
+    jwt: &JwtLogin,
+    name: &str,
+    command: &str,
+) -> String {
     let AddedLogin { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
     let environment = jwt.claim("environment").map(|name| format!("environment: {name}\n    "));
@@ -149,7 +160,7 @@ fn job(added: &AddedLogin, kind: &str, jwt: &JwtLogin, name: &str, command: &str
              script:\n      - {login}\n      - {command}"
         ),
         Ok(IssuerKind::Kubernetes) => format!(
-            "Give the pod this volume, and mount it at {POD_FOLDER}:\n\n    \
+            "Give the pod this volume, and mount it at {POD_DIR}:\n\n    \
              - name: coffer\n      projected:\n        sources:\n          - serviceAccountToken:\n              \
              path: jwt\n              audience: {audience}\n              expirationSeconds: 600\n\n\
              Then run this in the pod:\n\n    {login}\n    {command}"

@@ -13,7 +13,7 @@ use crate::lines::LineFormat;
 use crate::out;
 
 /// The exit code when the permission is denied.
-const CODE_NO: u8 = 1;
+const CODE_DENIED: u8 = 1;
 
 /// A newline and enough indentation to align each list item under the first one.
 const NEXT_LINE: &str = "\n           ";
@@ -23,10 +23,10 @@ pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Fa
     let format = LineFormat::parse(format)?;
     let caller = Client::connect(host).await?.who_am_i().await?;
     let context = host.context().map_or(LOCAL, |context| context.name.as_str());
-    Ok(out::line(format.render(&fields(&caller, context), || screen(&caller, context))?)?)
+    Ok(out::line(format.render(&fields(&caller, context), || format_caller(&caller, context))?)?)
 }
 
-fn screen(caller: &WhoAmIResponse, context: &str) -> String {
+fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
     let identity = match caller.identity.as_str() {
         "" if caller.is_root => "root".to_owned(),
         "" => "none".to_owned(),
@@ -37,7 +37,8 @@ fn screen(caller: &WhoAmIResponse, context: &str) -> String {
         0 => text.to_owned(),
         until => format!("{text}, until {}", display::expiry_cell(until)),
     };
-    let groups = if caller.groups.is_empty() { "none".to_owned() } else { caller.groups.join(", ") };
+    let groups =
+        if caller.groups.is_empty() { "none".to_owned() } else { caller.groups.join(", ") };
     let limits = caller.limits.iter().map(|limit| {
         format!(
             "{} of {} {} left, one more every {} s",
@@ -112,7 +113,7 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
             out::progress(format_args!("A new value would reach these services: {services}."))?;
         }
     }
-    if response.allowed { Ok(()) } else { Err(Failure::silent(CODE_NO)) }
+    if response.allowed { Ok(()) } else { Err(Failure::silent(CODE_DENIED)) }
 }
 
 fn explanation(

@@ -4,7 +4,7 @@ use coffer_core::name::Folded;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record;
-use crate::client::audit::{Answer, AuditQuery, AuditRecord};
+use crate::client::audit::{AuditQuery, AuditRecord, Part};
 use crate::client::{Client, Labels};
 use crate::exit::Failure;
 use crate::host::Host;
@@ -50,13 +50,13 @@ pub(super) async fn summarize(
     let mut outcome = Ok(());
     while let Some(message) = stream.next().await? {
         match message {
-            Some(Answer::Record(record)) => summary.add(&record, &references),
-            Some(Answer::Notice(text)) => drop(summary.gaps.insert(text)),
-            Some(Answer::Missing(text)) => {
+            Some(Part::Record(record)) => summary.add(&record, &references),
+            Some(Part::Notice(text)) => drop(summary.gaps.insert(text)),
+            Some(Part::Missing(text)) => {
                 summary.gaps.insert(text);
                 outcome = Err(Failure::silent(1));
             }
-            Some(Answer::Cursor(_)) | None => {}
+            Some(Part::Cursor(_)) | None => {}
         }
     }
     summary.listing(clock::now_ns()).print(&format)?;
@@ -68,14 +68,14 @@ pub(super) async fn summarize(
 
 impl Summary {
     fn add(&mut self, record: &AuditRecord, references: &[String]) {
-        let is_requested =
-            |text: &String| references.iter().any(|reference| Folded::of(reference) == Folded::of(text));
+        let is_requested = |text: &String| {
+            references.iter().any(|reference| Folded::of(reference) == Folded::of(text))
+        };
         // A secret that was queried by an old name is listed under its current one.
         let is_only_object = record.objects.len() == 1;
-        let objects = record
-            .objects
-            .iter()
-            .filter(|object| is_only_object || is_requested(&object.name) || is_requested(&object.id));
+        let objects = record.objects.iter().filter(|object| {
+            is_only_object || is_requested(&object.name) || is_requested(&object.id)
+        });
         // One call can read several versions.
         let mut versions: BTreeSet<u64> = match &record.open {
             Some(open) => [open.version].into(),
@@ -117,7 +117,8 @@ impl Summary {
         {
             (reader, node) = ("(others)".to_owned(), "-".to_owned());
         }
-        let line = self.lines.entry((reader, node, version, access)).or_insert((0, record.at, record.at));
+        let line =
+            self.lines.entry((reader, node, version, access)).or_insert((0, record.at, record.at));
         *line = (line.0.saturating_add(record.times), line.1.min(record.at), line.2.max(record.at));
     }
 

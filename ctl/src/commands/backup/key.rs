@@ -8,7 +8,7 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use super::{BackupError, unreadable};
+use super::{BackupError, read_error};
 use crate::args::{BackupKeyArgs, SaveBackupArgs};
 use crate::client::BackupKey;
 use crate::exit::Failure;
@@ -32,11 +32,11 @@ pub(super) fn encryption_key(
 ) -> Result<(Vec<String>, Zeroizing<Vec<u8>>), Failure> {
     let mut recipients = args.recipients.clone();
     if let Some(path) = &args.recipients_file {
-        recipients.extend(recipients_of(path)?);
+        recipients.extend(read_recipients(path)?);
     }
     let passphrase = match &args.passphrase_file {
-        Some(path) => passphrase_of(path)?,
-        None if recipients.is_empty() => typed(prompt::ask_passphrase_twice)?,
+        Some(path) => read_passphrase(path)?,
+        None if recipients.is_empty() => prompt_passphrase(prompt::ask_passphrase_twice)?,
         None => Zeroizing::new(Vec::new()),
     };
     Ok((recipients, passphrase))
@@ -44,7 +44,7 @@ pub(super) fn encryption_key(
 
 /// Returns the age identity or passphrase that decrypts `backup`. Fails if both the key and the
 /// backup would be read from standard input.
-pub(super) fn key(args: &BackupKeyArgs, backup: &Path) -> Result<BackupKey, Failure> {
+pub(super) fn decryption_key(args: &BackupKeyArgs, backup: &Path) -> Result<BackupKey, Failure> {
     let stdin = Path::new("-");
     let file = args.identity.as_deref().or(args.passphrase_file.as_deref());
     if file == Some(stdin) && backup == stdin {
@@ -54,13 +54,13 @@ pub(super) fn key(args: &BackupKeyArgs, backup: &Path) -> Result<BackupKey, Fail
     let mut passphrase = Zeroizing::new(Vec::new());
     match (&args.identity, &args.passphrase_file) {
         (Some(path), _) => identity = read(path)?,
-        (None, Some(path)) => passphrase = passphrase_of(path)?,
-        (None, None) => passphrase = typed(prompt::ask_passphrase)?,
+        (None, Some(path)) => passphrase = read_passphrase(path)?,
+        (None, None) => passphrase = prompt_passphrase(prompt::ask_passphrase)?,
     }
     Ok(BackupKey { identity, passphrase })
 }
 
-fn typed(
+fn prompt_passphrase(
     ask: impl FnOnce() -> Result<Zeroizing<Vec<u8>>, PromptError>,
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if !io::stdin().is_terminal() {
@@ -71,7 +71,7 @@ fn typed(
 }
 
 /// Reads a passphrase file, stripping trailing newlines.
-fn passphrase_of(path: &Path) -> Result<Zeroizing<Vec<u8>>, BackupError> {
+fn read_passphrase(path: &Path) -> Result<Zeroizing<Vec<u8>>, BackupError> {
     let mut bytes = read(path)?;
     while bytes.last().is_some_and(|last| b"\r\n".contains(last)) {
         bytes.pop();
@@ -82,7 +82,7 @@ fn passphrase_of(path: &Path) -> Result<Zeroizing<Vec<u8>>, BackupError> {
     Ok(bytes)
 }
 
-fn recipients_of(path: &Path) -> Result<Vec<String>, BackupError> {
+fn read_recipients(path: &Path) -> Result<Vec<String>, BackupError> {
     let file = || path.display().to_string();
     let bytes = read(path)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| BackupError::NotText { file: file() })?;
@@ -96,9 +96,9 @@ fn recipients_of(path: &Path) -> Result<Vec<String>, BackupError> {
 
 /// Reads a small file into a fixed-size buffer, since reallocating would leave copies in memory.
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, BackupError> {
-    let mut source = open(path).map_err(|error| unreadable(path, &error))?;
+    let mut source = open(path).map_err(|error| read_error(path, &error))?;
     let mut buffer = Zeroizing::new(vec![0; BACKUP_KEY_BYTES_MAX + 1]);
-    let filled = fill(&mut source, &mut buffer).map_err(|error| unreadable(path, &error))?;
+    let filled = fill(&mut source, &mut buffer).map_err(|error| read_error(path, &error))?;
     let file = || path.display().to_string();
     match filled {
         0 => Err(BackupError::Empty { file: file() }),

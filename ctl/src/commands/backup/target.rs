@@ -18,7 +18,7 @@ pub(super) enum Target {
 /// A file that is still being written. It is deleted on drop unless `finish` has succeeded.
 pub(super) struct PartialFile {
     file: File,
-    part: PathBuf,
+    part_path: PathBuf,
     path: PathBuf,
     is_done: bool,
 }
@@ -26,7 +26,7 @@ pub(super) struct PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.is_done {
-            std::fs::remove_file(&self.part).ok();
+            std::fs::remove_file(&self.part_path).ok();
         }
     }
 }
@@ -54,7 +54,7 @@ impl Target {
         let part_path = PathBuf::from(part_path);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part_path);
         let file = file.map_err(|error| write_error(&part_path, &error))?;
-        Ok(Self::File(PartialFile { file, part: part_path, path: path.to_owned(), is_done: false }))
+        Ok(Self::File(PartialFile { file, part_path, path: path.to_owned(), is_done: false }))
     }
 
     pub(super) fn is_stdout(&self) -> bool {
@@ -91,11 +91,11 @@ impl PartialFile {
     fn finish(&mut self) -> io::Result<()> {
         self.file.sync_all()?;
         // Unlike a rename, a hard link never overwrites a file that appeared in the meantime.
-        match std::fs::hard_link(&self.part, &self.path) {
-            Ok(()) => std::fs::remove_file(&self.part)?,
+        match std::fs::hard_link(&self.part_path, &self.path) {
+            Ok(()) => std::fs::remove_file(&self.part_path)?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
             // Some file systems do not support hard links.
-            Err(_) => std::fs::rename(&self.part, &self.path)?,
+            Err(_) => std::fs::rename(&self.part_path, &self.path)?,
         }
         self.is_done = true;
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());

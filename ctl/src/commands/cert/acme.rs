@@ -46,7 +46,7 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
             Listing { columns: COLUMNS, rows }.print(&format)
         }
         AcmeCommand::Rm { ids } => {
-            for_each::print_done(&ids, async |id| client.remove_acme_key(id).await).await
+            for_each::run_and_print(&ids, async |id| client.remove_acme_key(id).await).await
         }
     }
 }

@@ -130,7 +130,7 @@ async fn follow(client: &Client, status: CertAuthorityStatus, detach: bool) -> R
         }
         page.line(Tone::Plain, UPDATE_CLIENTS);
     }
-    append_obstacles(&mut page, &status);
+    append_blockers(&mut page, &status);
     Ok(page.print()?)
 }
 
@@ -176,12 +176,12 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
         page.line(Tone::Plain, "");
         page.line(Tone::Heading, heading);
     }
-    append_obstacles(&mut page, status);
+    append_blockers(&mut page, status);
     Ok(page.print()?)
 }
 
 /// Appends what the current phase is waiting for, and what the operator can do about it.
-fn append_obstacles(page: &mut Page, status: &CertAuthorityStatus) {
+fn append_blockers(page: &mut Page, status: &CertAuthorityStatus) {
     let Some((_, advice)) = phase_texts(status.phase()) else { return };
     if !status.waiting_for.is_empty() {
         page.line(Tone::Plain, "Waiting for:");

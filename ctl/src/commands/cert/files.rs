@@ -29,7 +29,9 @@ impl Destination {
         let mut destination = Self { path: path.to_owned(), directory, is_new, drafts: Vec::new() };
         for (name, mode) in FILES {
             let draft = destination.create_draft(name, mode, may_replace);
-            destination.drafts.push(draft.map_err(|error| WriteError::new(&path.join(name), &error))?);
+            destination
+                .drafts
+                .push(draft.map_err(|error| WriteError::new(&path.join(name), &error))?);
         }
         Ok(destination)
     }
@@ -41,7 +43,9 @@ impl Destination {
 
     fn create_draft(&self, name: &str, mode: u32, may_replace: bool) -> io::Result<File> {
         match self.path.join(name).symlink_metadata() {
-            Ok(metadata) if !metadata.is_file() => Err(io::Error::other("it is not a regular file")),
+            Ok(metadata) if !metadata.is_file() => {
+                Err(io::Error::other("it is not a regular file"))
+            }
             Ok(_) if !may_replace => {
                 Err(io::Error::other("it already exists; pass --force to replace it"))
             }

@@ -90,15 +90,16 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
             inspect(&client, format.as_deref(), &names).await
         }
         ProfileCommand::Rm { names } => {
-            for_each::print_done(&names, async |name| client.remove_cert_profile(name).await).await
+            for_each::run_and_print(&names, async |name| client.remove_cert_profile(name).await)
+                .await
         }
     }
 }
 
 async fn update(client: &Client, args: UpdateProfileArgs) -> Result<(), Failure> {
     let mut profile = find(&client.cert_profiles().await?, &args.name)?;
-    profile.dns = edited(profile.dns, &args.dns_rm, args.dns_add)?;
-    profile.ip = edited(profile.ip, &args.ip_rm, args.ip_add)?;
+    profile.dns = edit_entries(profile.dns, &args.dns_rm, args.dns_add)?;
+    profile.ip = edit_entries(profile.ip, &args.ip_rm, args.ip_add)?;
     let expected = Some(profile.version);
     client.put_cert_profile(with_settings(profile, args.settings), expected).await?;
     Ok(out::progress(args.name)?)
@@ -126,7 +127,7 @@ fn find(profiles: &[CertProfile], name: &str) -> Result<CertProfile, ProfileErro
 
 /// Removes and then adds entries. Removing an unknown one fails, so that a typo cannot leave a name
 /// allowed.
-fn edited(
+fn edit_entries(
     mut entries: Vec<String>,
     removed: &[String],
     added: Vec<String>,

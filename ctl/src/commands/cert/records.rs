@@ -114,7 +114,7 @@ pub(super) async fn revoke(
         }
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
-    for_each::print_done(serials, async |serial| {
+    for_each::run_and_print(serials, async |serial| {
         client.revoke_cert(serial, reason, is_unlisted).await
     })
     .await

@@ -66,7 +66,8 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     client.renew_certs(service).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
-    if let Some(stopped) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id)) {
+    if let Some(stopped) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id))
+    {
         return Err(Failure::new(format_args!(
             "task {} stopped during the renewal. Its node may have restarted, or its program may not handle the signal sent on renewal; see 'coffer service ps {service}'",
             stopped.task

@@ -211,7 +211,7 @@ async fn output_until(
             return Err(DevError::Task(describe(failed, &lines)).into());
         }
         if started.elapsed() > Duration::from_secs(milestone.secs_max) {
-            let state = tasks.first().map_or("missing", |task| task.current().word());
+            let state = tasks.first().map_or("missing", |task| task.current().display_name());
             let state = state.to_lowercase();
             let secs = milestone.secs_max;
             return Err(DevError::NoOutput { missed: milestone.missed, secs, state }.into());
@@ -231,7 +231,7 @@ async fn lines_of(client: &Client, service_id: &str) -> Result<Vec<LogsChunk>, C
 
 fn describe(task: &Task, lines: &[LogsChunk]) -> String {
     let error = match task.error.as_str() {
-        "" => format!("it is {}", task.current().word().to_lowercase()),
+        "" => format!("it is {}", task.current().display_name().to_lowercase()),
         error => error.to_owned(),
     };
     let log_lines = lines.iter().map(|line| format!("\n{}", String::from_utf8_lossy(&line.line)));

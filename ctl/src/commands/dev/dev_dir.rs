@@ -70,8 +70,10 @@ fn parent() -> PathBuf {
 }
 
 fn is_ours(path: &Path) -> bool {
-    let if_directory = |metadata: io::Result<fs::Metadata>| metadata.ok().filter(|metadata| metadata.is_dir());
-    if_directory(fs::metadata(path)).is_some_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw())
+    let if_directory =
+        |metadata: io::Result<fs::Metadata>| metadata.ok().filter(|metadata| metadata.is_dir());
+    if_directory(fs::metadata(path))
+        .is_some_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
 #[cfg(test)]

@@ -308,7 +308,7 @@ pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Fin
         );
         return Finding::bad(check, message, format!("chmod 0700 {name}"));
     }
-    if entry.uid != 0 && !entry.is_own {
+    if entry.uid != 0 && !entry.is_ours {
         let message = format!("{name} belongs to user {}", entry.uid);
         return Finding::bad(check, message, format!("chown root: {name}"));
     }
@@ -338,7 +338,9 @@ pub(super) fn socket(
         );
     }
     match connected {
-        Ok(()) => Finding::fine(check, format!("{name}, {:04o}, accepting connections", entry.mode)),
+        Ok(()) => {
+            Finding::fine(check, format!("{name}, {:04o}, accepting connections", entry.mode))
+        }
         Err(ProbeError::NotAllowed) => Finding {
             hint:
                 "only root and the coffer group can connect, since the socket controls the cluster"
@@ -361,7 +363,7 @@ mod tests {
     #[track_caller]
     fn assert_finding(finding: Finding, grade: Grade, text: &str) {
         assert_eq!(finding.grade, grade, "{finding:?}");
-        assert!(finding.found.contains(text), "{finding:?}");
+        assert!(finding.message.contains(text), "{finding:?}");
         assert_eq!(
             finding.hint.is_empty(),
             grade == Grade::Fine,
@@ -465,7 +467,7 @@ mod tests {
             "cannot listen",
         );
         let path = Path::new("/p");
-        let entry = |mode, uid, is_own| Ok(FileInfo { mode, uid, is_link: false, is_own });
+        let entry = |mode, uid, is_ours| Ok(FileInfo { mode, uid, is_link: false, is_ours });
         assert_finding(state_dir(path, entry(0o700, 0, true)), Grade::Fine, "/p, 0700");
         assert_finding(
             state_dir(path, entry(0o750, 0, true)),
@@ -483,7 +485,7 @@ mod tests {
             Grade::Unseen,
             "permission denied",
         );
-        let link = FileInfo { mode: 0o777, uid: 0, is_link: true, is_own: true };
+        let link = FileInfo { mode: 0o777, uid: 0, is_link: true, is_ours: true };
         assert_finding(state_dir(path, Ok(link)), Grade::Bad, "a symlink");
         assert_finding(
             socket(path, entry(0o660, 0, true), Ok(())),

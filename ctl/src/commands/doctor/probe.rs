@@ -201,7 +201,7 @@ pub(super) struct FileInfo {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) is_link: bool,
-    pub(super) is_own: bool,
+    pub(super) is_ours: bool,
 }
 
 pub(super) fn entry(path: &Path) -> Result<FileInfo, ProbeError> {
@@ -209,7 +209,7 @@ pub(super) fn entry(path: &Path) -> Result<FileInfo, ProbeError> {
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.mode() & 0o7777;
     let uid = metadata.uid();
-    Ok(FileInfo { mode, uid, is_link: metadata.is_symlink(), is_own: uid == euid })
+    Ok(FileInfo { mode, uid, is_link: metadata.is_symlink(), is_ours: uid == euid })
 }
 
 /// Checks that this user can connect to `socket`.

@@ -22,8 +22,8 @@ use crate::platform::open_beneath;
 /// An error from reading the directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum DirError {
-    #[error("cannot read the directory {folder}: {reason}")]
-    Unreadable { folder: String, reason: String },
+    #[error("cannot read the directory {dir}: {reason}")]
+    Unreadable { dir: String, reason: String },
     #[error("{0} has more than {IMPORT_MAX} entries")]
     TooMany(String),
 }
@@ -46,7 +46,7 @@ pub(super) async fn import(
     let unreadable = |error: io::Error| {
         let dir = dir_name.clone();
         let reason = os_error(&error);
-        DirError::Unreadable { folder: dir, reason }
+        DirError::Unreadable { dir, reason }
     };
     let dir = File::open(path).map_err(unreadable)?;
     let names = names_in(path, is_recursive).map_err(unreadable)?;

@@ -50,11 +50,12 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     }
     for mut config in configs {
         let data = std::mem::take(&mut config.data);
-        let value = Plaintext::of_bytes(Class::Config, &config.name, data);
+        let value = Plaintext::from_bytes(Class::Config, &config.name, data);
         take(&mut target, Class::Config, &config, value).await;
     }
-    let needs_value =
-        |secret: &SwarmValue| secret.obstacle.is_none() && target.needs_value(Class::Secret, &secret.name);
+    let needs_value = |secret: &SwarmValue| {
+        secret.blocker.is_none() && target.needs_value(Class::Secret, &secret.name)
+    };
     let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(needs_value);
     for secret in others {
         take(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
@@ -72,7 +73,7 @@ async fn take(
     value: Result<Plaintext, ReadError>,
 ) {
     let source = format!("{class} {}", object.name);
-    if let Some(blocker) = object.obstacle {
+    if let Some(blocker) = object.blocker {
         return target.fail(source, blocker);
     }
     let name = object.name.clone();

@@ -93,9 +93,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn take_value(&mut self) -> Result<Content, DotenvError> {
-        self.advance_to(
-            self.text.trim_start_matches(|c: char| c.is_whitespace() && c != '\n'),
-        );
+        self.advance_to(self.text.trim_start_matches(|c: char| c.is_whitespace() && c != '\n'));
         let Some(quote) = self.text.chars().next().filter(|first| "'\"".contains(*first)) else {
             let line = self.take(self.text.find('\n').unwrap_or(self.text.len()));
             let value = line.split(" #").next().unwrap_or_default().trim_end();

@@ -27,7 +27,7 @@ pub(super) struct SwarmValue {
     pub(super) data: Zeroizing<Vec<u8>>,
     /// Why this object cannot be imported. It is set for templates and driver-backed secrets,
     /// because tasks see something other than the stored value.
-    pub(super) obstacle: Option<&'static str>,
+    pub(super) blocker: Option<&'static str>,
 }
 
 /// An error from a Docker Engine request.
@@ -68,7 +68,8 @@ impl Engine {
             .body(body.map_or_else(String::new, Value::to_string))
             .expect("paths are percent-encoded");
         let http_error = |reason| EngineError::Http { socket: self.0.clone(), reason };
-        let response = http::send(UnixStream::connect(&self.0), request).await.map_err(http_error)?;
+        let response =
+            http::send(UnixStream::connect(&self.0), request).await.map_err(http_error)?;
         let parsed = match response.text() {
             "" => Ok(Value::Null),
             text => serde_json::from_str::<Value>(text).map_err(|_| EngineError::InvalidResponse),
@@ -93,7 +94,7 @@ impl Engine {
         let response = self.send(Method::GET, &format!("/{class}s"), None).await?;
         let objects = response.as_array().ok_or(EngineError::InvalidResponse)?.iter();
         let mut objects: Vec<SwarmValue> =
-            objects.map(listed).collect::<Option<_>>().ok_or(EngineError::InvalidResponse)?;
+            objects.map(parse_object).collect::<Option<_>>().ok_or(EngineError::InvalidResponse)?;
         objects.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(objects)
     }
@@ -123,7 +124,7 @@ struct Driver {
     name: String,
 }
 
-fn listed(value: &Value) -> Option<SwarmValue> {
+fn parse_object(value: &Value) -> Option<SwarmValue> {
     let Object { id, spec } = Object::deserialize(value).ok()?;
     let is_set = |driver: Option<Driver>| driver.is_some_and(|driver| !driver.name.is_empty());
     let blocker = if is_set(spec.templating) {
@@ -136,13 +137,7 @@ fn listed(value: &Value) -> Option<SwarmValue> {
         None
     };
     let data = Zeroizing::new(STANDARD.decode(spec.data.unwrap_or_default()).ok()?);
-    Some(SwarmValue {
-        id,
-        name: spec.name,
-        labels: spec.labels.unwrap_or_default(),
-        data,
-        obstacle: blocker,
-    })
+    Some(SwarmValue { id, name: spec.name, labels: spec.labels.unwrap_or_default(), data, blocker })
 }
 
 #[cfg(test)]
@@ -171,16 +166,16 @@ mod tests {
             ),
             (json!({"Name": "n", "Labels": {"a": "b"}, "Driver": {"Name": "x"}}), "", "plugin"),
         ] {
-            let object = listed(&json!({"ID": "i", "Spec": spec})).unwrap();
+            let object = parse_object(&json!({"ID": "i", "Spec": spec})).unwrap();
             assert_eq!((object.id.as_str(), object.name.as_str()), ("i", "n"));
             assert_eq!(object.labels, Labels::from([("a".to_owned(), "b".to_owned())]));
             assert_eq!(*object.data, data.as_bytes());
-            let reason = object.obstacle.unwrap_or_default();
+            let reason = object.blocker.unwrap_or_default();
             assert!(
                 reason.contains(blocker) && reason.is_empty() == blocker.is_empty(),
                 "{reason}"
             );
         }
-        assert!(listed(&json!({"ID": "i", "Spec": {}})).is_none());
+        assert!(parse_object(&json!({"ID": "i", "Spec": {}})).is_none());
     }
 }

@@ -31,15 +31,15 @@ impl History<'_> {
         target: &mut Target,
     ) -> Result<(Outcome, String), PathError> {
         let exists =
-            target.place(Class::Secret, self.name, self.path).map_err(PathError::Refused)?;
+            target.reserve_name(Class::Secret, self.name, self.path).map_err(PathError::Refused)?;
         let client = &target.client;
         let existing =
             if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
         let labels = [&existing.labels, &self.metadata.labels, &target.labels];
         self.metadata.labels = labels.into_iter().flat_map(Clone::clone).collect();
         let can_continue = self.continues(&existing);
-        let has_metadata =
-            (&existing.labels, existing.settings) == (&self.metadata.labels, self.metadata.settings);
+        let has_metadata = (&existing.labels, existing.settings)
+            == (&self.metadata.labels, self.metadata.settings);
         let deletions = self.deletions(&existing);
         if can_continue
             && has_metadata
@@ -68,7 +68,10 @@ impl History<'_> {
         for version in deletions {
             client.import_deletion(self.name, version).await?;
         }
-        Ok((if exists { Outcome::Rotated } else { Outcome::Created }, self.losses(existing.current)))
+        Ok((
+            if exists { Outcome::Rotated } else { Outcome::Created },
+            self.losses(existing.current),
+        ))
     }
 
     /// Returns whether the source's versions can follow the `existing` ones under their own numbers.
@@ -89,8 +92,9 @@ impl History<'_> {
     /// Returns the versions that were deleted or destroyed at the source after they were copied.
     fn deletions(&self, existing: &KvMetadata) -> Vec<KvVersion> {
         let changed = existing.versions.iter().filter_map(|copy| {
-            let original =
-                self.version(copy.number).filter(|version| version.created_at == copy.created_at)?;
+            let original = self
+                .version(copy.number)
+                .filter(|version| version.created_at == copy.created_at)?;
             let is_deleted = copy.is_readable && !original.is_readable;
             (is_deleted || original.is_destroyed && !copy.is_destroyed).then_some(original)
         });
@@ -110,7 +114,8 @@ impl History<'_> {
         only_newest: bool,
     ) -> Result<(), PathError> {
         let is_update = current > 0;
-        let should_copy = |version: &&KvVersion| !only_newest || version.number == self.metadata.current;
+        let should_copy =
+            |version: &&KvVersion| !only_newest || version.number == self.metadata.current;
         for version in self.missing(current).filter(should_copy) {
             let value = self.source.read_version(self.path, version.number).await?;
             let is_gap = value.is_none() && version.number < self.metadata.current;
@@ -131,17 +136,25 @@ impl History<'_> {
         };
         let note = "it has its own history here, so only the current value was imported";
         // The secret may require check-and-set.
-        let version_index = target.client.inspect_secret(Class::Secret, self.name).await?.version_index;
-        Ok(match target.rotate(Class::Secret, self.name, value, NonZeroU64::new(version_index)).await {
-            (Outcome::Rotated, version) => (Outcome::Rotated, format!("{version}; {note}")),
-            other => other,
-        })
+        let version_index =
+            target.client.inspect_secret(Class::Secret, self.name).await?.version_index;
+        Ok(
+            match target
+                .rotate(Class::Secret, self.name, value, NonZeroU64::new(version_index))
+                .await
+            {
+                (Outcome::Rotated, version) => (Outcome::Rotated, format!("{version}; {note}")),
+                other => other,
+            },
+        )
     }
 
     /// Describes what cannot be copied from the versions after `current`.
     fn losses(&self, current: u32) -> String {
-        let deleted = self.missing(current).filter(|version| !version.is_readable && !version.is_destroyed);
-        let deleted = deleted.map(|version| format!("v{}", version.number)).collect::<Vec<_>>().join(", ");
+        let deleted =
+            self.missing(current).filter(|version| !version.is_readable && !version.is_destroyed);
+        let deleted =
+            deleted.map(|version| format!("v{}", version.number)).collect::<Vec<_>>().join(", ");
         let mut notes = Vec::new();
         if !deleted.is_empty() {
             notes.push(format!("no value for {deleted}: deleted at the source"));

@@ -34,7 +34,7 @@ pub(super) enum KvError {
 }
 
 /// The contents of a KV path.
-pub(super) enum Secret {
+pub(super) enum SourceSecret {
     /// The text of a JSON object.
     Object(Zeroizing<String>),
     /// The value was deleted or destroyed. The string says which, for the import report.
@@ -49,7 +49,8 @@ impl Mount {
 
     /// Parses Vault's description of a mount, and checks that the mount is a KV engine.
     pub(super) fn parse(path: &str, response: &str) -> Result<Self, KvError> {
-        let response: Value = serde_json::from_str(response).map_err(|_| KvError::InvalidResponse)?;
+        let response: Value =
+            serde_json::from_str(response).map_err(|_| KvError::InvalidResponse)?;
         let mount = &response["data"];
         let kind = mount["type"].as_str().ok_or(KvError::InvalidResponse)?;
         let path = path.to_owned();
@@ -87,7 +88,7 @@ impl Mount {
     }
 
     /// Parses the response to a read request. The response may describe a deleted value.
-    pub(super) fn secret(&self, response: &str) -> Option<Secret> {
+    pub(super) fn secret(&self, response: &str) -> Option<SourceSecret> {
         let data = json::member(response, "data")?;
         match self.layout {
             KvVersion::Plain => object(data),
@@ -96,7 +97,7 @@ impl Mount {
                     let metadata = json::member(data, "metadata")?;
                     let is_destroyed = json::member(metadata, "destroyed") == Some("true");
                     let reason = if is_destroyed { "it was destroyed" } else { "it was deleted" };
-                    Some(Secret::Gone(reason))
+                    Some(SourceSecret::Gone(reason))
                 }
                 current => object(current),
             },
@@ -104,8 +105,8 @@ impl Mount {
     }
 }
 
-fn object(text: &str) -> Option<Secret> {
-    text.starts_with('{').then(|| Secret::Object(Zeroizing::new(text.to_owned())))
+fn object(text: &str) -> Option<SourceSecret> {
+    text.starts_with('{').then(|| SourceSecret::Object(Zeroizing::new(text.to_owned())))
 }
 
 /// Parses a list response. Directory names end with a slash.
@@ -118,7 +119,8 @@ pub(super) fn names(response: &str) -> Option<Vec<String>> {
 /// Extracts the message from an error response, if there is one.
 pub(super) fn error_message(response: &str) -> Option<String> {
     let response: Value = serde_json::from_str(response).ok()?;
-    let errors: Vec<&str> = response["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
+    let errors: Vec<&str> =
+        response["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
     // Collapse indented, multi-line messages into one line.
     let words: Vec<&str> = errors.iter().flat_map(|text| text.split_whitespace()).collect();
     (!words.is_empty()).then(|| words.join(" "))
@@ -132,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    assert_not_impl_any!(Secret: Debug, Display, Clone, PartialEq);
+    assert_not_impl_any!(SourceSecret: Debug, Display, Clone, PartialEq);
 
     const PLAIN: &str = r#"{"data":{"type":"kv","path":"kv/","options":null}}"#;
     const VERSIONED: &str = r#"{"data":{"type":"kv","path":"kv/","options":{"version":"2"}}}"#;
@@ -148,7 +150,10 @@ mod tests {
             (VERSIONED, "/v1/kv/metadata/a%20b/?list=true", "/v1/kv/data/a%20b/c"),
         ] {
             let mount = mount(response);
-            assert_eq!((mount.list("a b/").as_str(), mount.read("a b/c").as_str()), (list_path, read_path));
+            assert_eq!(
+                (mount.list("a b/").as_str(), mount.read("a b/c").as_str()),
+                (list_path, read_path)
+            );
         }
         let other = Mount::parse("pki", r#"{"data":{"type":"pki"}}"#);
         let path = "pki".to_owned();
@@ -165,7 +170,7 @@ mod tests {
         );
         let plain = format!(r#"{{"lease_duration":2764800,"data":{data},"auth":null}}"#);
         for (kind, response) in [(PLAIN, plain), (VERSIONED, versioned)] {
-            let Some(Secret::Object(text)) = mount(kind).secret(&response) else {
+            let Some(SourceSecret::Object(text)) = mount(kind).secret(&response) else {
                 panic!("{response}")
             };
             assert_eq!(*text, data);
@@ -177,8 +182,8 @@ mod tests {
         let deletion_reason = |metadata: &str| {
             let response = format!(r#"{{"data":{{"data":null,"metadata":{metadata}}}}}"#);
             match mount(VERSIONED).secret(&response) {
-                Some(Secret::Gone(reason)) => Some(reason),
-                Some(Secret::Object(_)) | None => None,
+                Some(SourceSecret::Gone(reason)) => Some(reason),
+                Some(SourceSecret::Object(_)) | None => None,
             }
         };
         assert_eq!(
@@ -186,7 +191,8 @@ mod tests {
             Some("it was deleted")
         );
         assert_eq!(deletion_reason(r#"{"destroyed":true}"#), Some("it was destroyed"));
-        for response in ["", "{}", r#"{"data":null}"#, r#"{"data":{"data":[]}}"#, r#"{"errors":[]}"#]
+        for response in
+            ["", "{}", r#"{"data":null}"#, r#"{"data":{"data":[]}}"#, r#"{"errors":[]}"#]
         {
             assert!(mount(VERSIONED).secret(response).is_none(), "{response}");
         }

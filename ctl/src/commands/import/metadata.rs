@@ -73,7 +73,7 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
     // unknown.
     let limit = secret.max_versions.max(mount.max_versions);
     let count = u32::try_from(data.versions.len()).ok()?;
-    let is_default = limit == 0 && count <= VersionLimit::OF_PATHS.versions();
+    let is_default = limit == 0 && count <= VersionLimit::PATH_DEFAULT.versions();
     let lifetimes = [secret.delete_after_secs()?, mount.delete_after_secs()?];
     let settings = v1::KvSettings {
         max_versions: Some(if is_default { 0 } else { limit.max(count).min(VERSIONS_KEPT_MAX) }),

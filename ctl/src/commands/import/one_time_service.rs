@@ -203,7 +203,7 @@ mod tests {
             name: "db".to_owned(),
             labels: crate::client::Labels::new(),
             data: zeroize::Zeroizing::new(Vec::new()),
-            obstacle: None,
+            blocker: None,
         };
         let spec = specification("x", "busybox", "n1", &[secret]);
         let task = &spec["TaskTemplate"];

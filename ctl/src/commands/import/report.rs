@@ -79,7 +79,7 @@ impl Report {
     pub(super) fn print(&self, format: &Format) -> Result<(), Failure> {
         self.listing().print(format)?;
         if *format == Format::Table {
-            out::line(format_args!("\n{}", self.sum()))?;
+            out::line(format_args!("\n{}", self.totals()))?;
         }
         Ok(())
     }
@@ -89,7 +89,7 @@ impl Report {
     }
 
     /// Returns the totals, such as `3 created, 1 failed`.
-    fn sum(&self) -> String {
+    fn totals(&self) -> String {
         let mut counts = BTreeMap::new();
         for line in &self.0 {
             *counts.entry(line.outcome).or_insert(0_usize) += 1;
@@ -130,7 +130,7 @@ mod tests {
             report.add(Line { class: Class::Secret, source, name, outcome, detail });
         }
         assert_eq!(report.failures(), 1);
-        assert_eq!(report.sum(), "2 created, 1 exists, 1 failed");
+        assert_eq!(report.totals(), "2 created, 1 exists, 1 failed");
         for (format, expected) in [
             (
                 None,

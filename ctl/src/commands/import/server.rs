@@ -128,7 +128,11 @@ mod tests {
             ("http://vault", false),
             ("http://10.0.0.1", false),
         ] {
-            assert_eq!(Address::parse(text).map(|address| address.is_loopback()), Ok(expected), "{text}");
+            assert_eq!(
+                Address::parse(text).map(|address| address.is_loopback()),
+                Ok(expected),
+                "{text}"
+            );
         }
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct Target {
     /// The names that existed before the import.
     existing: BTreeSet<(Class, Folded)>,
     /// The names that this import has already used, each mapped to the source entry that used it.
-    taken: BTreeMap<(Class, Folded), String>,
+    reserved: BTreeMap<(Class, Folded), String>,
     pub(super) report: Report,
 }
 
@@ -78,7 +78,7 @@ impl Target {
             rotates: args.rotate,
             has_objects: false,
             existing,
-            taken: BTreeMap::new(),
+            reserved: BTreeMap::new(),
             report: Report::default(),
         })
     }
@@ -86,7 +86,7 @@ impl Target {
     /// Returns whether importing this name requires reading its value.
     pub(super) fn needs_value(&self, class: Class, name: &str) -> bool {
         let key = (class, Folded::of(&format!("{}{name}", self.prefix)));
-        match step(self.existing.contains(&key), self.is_dry_run, self.rotates) {
+        match choose_action(self.existing.contains(&key), self.is_dry_run, self.rotates) {
             ImportAction::Create | ImportAction::Rotate => true,
             ImportAction::ReportOnly(..) => false,
         }
@@ -130,11 +130,11 @@ impl Target {
         value: Plaintext,
         labels: Labels,
     ) -> (Outcome, String) {
-        let exists = match self.place(class, name, source) {
+        let exists = match self.reserve_name(class, name, source) {
             Ok(exists) => exists,
             Err(reason) => return (Outcome::Failed, reason),
         };
-        match step(exists, self.is_dry_run, self.rotates) {
+        match choose_action(exists, self.is_dry_run, self.rotates) {
             ImportAction::ReportOnly(outcome, detail) => (outcome, detail.to_owned()),
             ImportAction::Create => self.create(class, name, value, labels).await,
             ImportAction::Rotate => self.rotate(class, name, value, None).await,
@@ -143,13 +143,18 @@ impl Target {
 
     /// Reserves `name` for this import and returns whether it already exists. Fails if the name is
     /// invalid or a duplicate.
-    pub(super) fn place(&mut self, class: Class, name: &str, source: &str) -> Result<bool, String> {
+    pub(super) fn reserve_name(
+        &mut self,
+        class: Class,
+        name: &str,
+        source: &str,
+    ) -> Result<bool, String> {
         let key = (class, SecretName::parse(name).map_err(|error| error.to_string())?.folded());
-        if let Some(other) = self.taken.get(&key) {
+        if let Some(other) = self.reserved.get(&key) {
             return Err(format!("this name is already used by {other}"));
         }
         let exists = self.existing.contains(&key);
-        self.taken.insert(key, source.to_owned());
+        self.reserved.insert(key, source.to_owned());
         Ok(exists)
     }
 
@@ -216,7 +221,7 @@ impl Target {
     }
 }
 
-fn step(exists: bool, is_dry_run: bool, rotates: bool) -> ImportAction {
+fn choose_action(exists: bool, is_dry_run: bool, rotates: bool) -> ImportAction {
     match (exists, is_dry_run, rotates) {
         (false, false, _) => ImportAction::Create,
         (false, true, _) => ImportAction::ReportOnly(Outcome::New, ""),
@@ -246,7 +251,7 @@ mod tests {
             (true, false, true, ImportAction::Rotate),
         ] {
             assert_eq!(
-                step(exists, is_dry_run, rotates),
+                choose_action(exists, is_dry_run, rotates),
                 expected,
                 "{exists} {is_dry_run} {rotates}"
             );
@@ -258,7 +263,7 @@ mod tests {
             (true, true, false, Outcome::Exists),
             (true, true, true, Outcome::Exists),
         ] {
-            let step = step(exists, is_dry_run, rotates);
+            let step = choose_action(exists, is_dry_run, rotates);
             let is_reported =
                 matches!(step, ImportAction::ReportOnly(outcome, _) if outcome == expected);
             assert!(is_reported, "{exists} {is_dry_run} {rotates}: {step:?}");

@@ -9,7 +9,7 @@ use hyper::header::HeaderValue;
 use zeroize::Zeroizing;
 
 use super::history::History;
-use super::kv::{self, KvError, Mount, Secret};
+use super::kv::{self, KvError, Mount, SourceSecret};
 use super::metadata::{self, Settings};
 use super::report::Line;
 use super::server::{Address, Server};
@@ -163,13 +163,13 @@ impl Source {
         let source = path.to_owned();
         let name = format!("{}/{path}", self.mount.path);
         match read(&self.server, &self.mount, &self.mount.read(path)).await? {
-            Some(Secret::Object(text)) => {
+            Some(SourceSecret::Object(text)) => {
                 let class = Class::Secret;
                 let labels = Labels::new();
                 let value = value_of(path, text);
                 target.take(SourceValue { class, source, name, labels, value, note }).await;
             }
-            Some(Secret::Gone(reason)) => target.skip(source, reason),
+            Some(SourceSecret::Gone(reason)) => target.skip(source, reason),
             None => {}
         }
         Ok(())
@@ -183,8 +183,8 @@ impl Source {
     ) -> Result<Option<Plaintext>, PathError> {
         let endpoint = format!("{}?version={number}", self.mount.read(path));
         match read(&self.server, &self.mount, &endpoint).await? {
-            Some(Secret::Object(text)) => Ok(Some(value_of(path, text)?)),
-            Some(Secret::Gone(_)) | None => Ok(None),
+            Some(SourceSecret::Object(text)) => Ok(Some(value_of(path, text)?)),
+            Some(SourceSecret::Gone(_)) | None => Ok(None),
         }
     }
 }
@@ -210,7 +210,11 @@ async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String
 }
 
 /// Reads a secret, or returns `None` if it does not exist.
-async fn read(server: &Server, mount: &Mount, endpoint: &str) -> Result<Option<Secret>, PathError> {
+async fn read(
+    server: &Server,
+    mount: &Mount,
+    endpoint: &str,
+) -> Result<Option<SourceSecret>, PathError> {
     let response = server.get(endpoint).await?;
     match response.status {
         // A deleted secret returns 404, but the body still describes it.

@@ -101,7 +101,7 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     let url = HttpsUrl::parse(&jwt::discovery_url(issuer))?;
     let response = web::send(&url, tls, Request::builder(), String::new()).await?;
     let endpoint = |field| {
-        let reported = jwt::discovered(response.text().as_bytes(), issuer, field);
+        let reported = jwt::discovered_url(response.text().as_bytes(), issuer, field);
         HttpsUrl::parse(&reported.map_err(|error| WebError::at(&url, error))?)
             .map_err(|error| WebError::at(&url, format_args!("{field}: {error}")))
     };
@@ -124,7 +124,9 @@ fn open(url: &str) {
 async fn wait_for_redirect(listener: &TcpListener, state: &str) -> io::Result<String> {
     let accepted = stream::repeat(()).then(|()| listener.accept());
     let responses = accepted.map(async |accepted| match accepted {
-        Ok((stream, _)) => timeout(REQUEST_TIMEOUT, answer(stream, state)).await.ok()?.map(Ok),
+        Ok((stream, _)) => {
+            timeout(REQUEST_TIMEOUT, handle_callback(stream, state)).await.ok()?.map(Ok)
+        }
         Err(error) => Some(Err(error)),
     });
     let mut queries =
@@ -132,7 +134,7 @@ async fn wait_for_redirect(listener: &TcpListener, state: &str) -> io::Result<St
     queries.next().await.expect("the accept stream never ends")
 }
 
-async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
+async fn handle_callback(mut stream: TcpStream, state: &str) -> Option<String> {
     let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
     let first = lines.next_line().await.ok()??;
     while !lines.next_line().await.ok()??.is_empty() {}

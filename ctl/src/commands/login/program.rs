@@ -21,7 +21,7 @@ use crate::{plaintext, tls};
 /// The variable that a GitLab job declares under `id_tokens`.
 pub(crate) const JWT_VARIABLE: &str = "COFFER_JWT";
 /// The directory where a pod's projected token is mounted.
-pub(crate) const POD_FOLDER: &str = "/var/run/secrets/coffer";
+pub(crate) const POD_DIR: &str = "/var/run/secrets/coffer";
 const GITHUB_URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const GITHUB_BEARER: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
 
@@ -47,7 +47,7 @@ pub(super) enum CredentialError {
     Read { file: PathBuf, reason: String },
     #[error(
         "no JWT was found. In GitHub Actions, give the job 'permissions: id-token: write'. In GitLab, give it \
-         'id_tokens: {JWT_VARIABLE}'. In Kubernetes, mount a projected token at {POD_FOLDER}/jwt. Elsewhere, use --jwt-file"
+         'id_tokens: {JWT_VARIABLE}'. In Kubernetes, mount a projected token at {POD_DIR}/jwt. Elsewhere, use --jwt-file"
     )]
     Missing,
     #[error("{GITHUB_URL} or {GITHUB_BEARER} has an invalid value")]
@@ -57,35 +57,37 @@ pub(super) enum CredentialError {
 impl Credential {
     /// Loads the credential specified by a flag, if any.
     pub(super) fn from_args(args: &LoginArgs) -> Result<Option<Self>, Failure> {
-        Self::of_files(args.token_file.clone(), args.jwt_file.clone())
+        Self::from_files(args.token_file.clone(), args.jwt_file.clone())
     }
 
     /// Loads a credential from the environment, falling back to a pod's projected token.
     pub(super) fn from_environment() -> Result<Option<Self>, Failure> {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         let file = |name| variable(name).map(PathBuf::from);
-        if let Some(credential) = Self::of_files(file("COFFER_TOKEN_FILE"), file("COFFER_JWT_FILE"))? {
+        if let Some(credential) =
+            Self::from_files(file("COFFER_TOKEN_FILE"), file("COFFER_JWT_FILE"))?
+        {
             return Ok(Some(credential));
         }
         if let Some(jwt) = variable(JWT_VARIABLE).map(Zeroizing::new) {
-            return Self::of_jwt(&jwt).map(Some);
+            return Self::from_jwt(&jwt).map(Some);
         }
         if let Some((url, bearer)) = variable(GITHUB_URL).zip(variable(GITHUB_BEARER)) {
             return Ok(Some(Self::GitHub { url, bearer: Zeroizing::new(bearer) }));
         }
-        Self::of_files(None, Some(Path::new(POD_FOLDER).join("jwt")).filter(|file| file.exists()))
+        Self::from_files(None, Some(Path::new(POD_DIR).join("jwt")).filter(|file| file.exists()))
     }
 
-    fn of_files(token: Option<PathBuf>, jwt: Option<PathBuf>) -> Result<Option<Self>, Failure> {
+    fn from_files(token: Option<PathBuf>, jwt: Option<PathBuf>) -> Result<Option<Self>, Failure> {
         match (token, jwt) {
             (Some(file), _) => Ok(Some(Self::Token(AccessToken::parse(read(&file)?.trim())?))),
-            (None, Some(file)) => Self::of_jwt(&read(&file)?).map(Some),
+            (None, Some(file)) => Self::from_jwt(&read(&file)?).map(Some),
             (None, None) => Ok(None),
         }
     }
 
     /// Checks that `text` is a JWT, so that some other secret is never sent by mistake.
-    fn of_jwt(text: &str) -> Result<Self, Failure> {
+    fn from_jwt(text: &str) -> Result<Self, Failure> {
         Jwt::parse(text.trim())?;
         Ok(Self::Jwt(Zeroizing::new(text.trim().to_owned())))
     }

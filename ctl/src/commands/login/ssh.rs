@@ -76,7 +76,8 @@ pub(super) fn sign(key: &Path, message: &[u8]) -> Result<String, SignError> {
     if io::stderr().is_terminal() && std::env::var_os(ASKPASS).is_none() {
         command.env(ASKPASS, "never");
     }
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(program_error)?;
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(program_error)?;
     // Ignore write errors. If the child exited early, its exit code reports the failure.
     child.stdin.take().expect("standard input is a pipe").write_all(message).ok();
     let output = child.wait_with_output().map_err(program_error)?;
@@ -90,7 +91,8 @@ mod tests {
 
     #[test]
     fn unsupported_agent_keys_are_skipped() {
-        let listing = "ssh-ed25519-cert-v01@openssh.com A a\necdsa-sha2-nistp521 B b\nssh-rsa C c\n";
+        let listing =
+            "ssh-ed25519-cert-v01@openssh.com A a\necdsa-sha2-nistp521 B b\nssh-rsa C c\n";
         assert_eq!(first_usable(listing).as_deref(), Some("ssh-rsa C c\n"));
         assert_eq!(first_usable("The agent has no identities.\n"), None);
     }

@@ -56,7 +56,11 @@ pub(super) async fn send(
 }
 
 /// Returns a string field from a JSON response.
-pub(super) fn field(url: &HttpsUrl, response: &HttpResponse, name: &str) -> Result<String, WebError> {
+pub(super) fn field(
+    url: &HttpsUrl,
+    response: &HttpResponse,
+    name: &str,
+) -> Result<String, WebError> {
     let mut body: Value = serde_json::from_str(response.text()).unwrap_or_default();
     match body.get_mut(name).map(Value::take) {
         Some(Value::String(text)) => Ok(text),

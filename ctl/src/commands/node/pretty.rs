@@ -84,7 +84,7 @@ fn lines(heading: &str, fields: &[(&str, &str)]) -> String {
         let label = format!("{margin}{label}:");
         format!("{label:<20}{}\n", out::printable(value))
     });
-    below(heading, &rows.collect::<String>())
+    with_heading(heading, &rows.collect::<String>())
 }
 
 fn labels(heading: &str, labels: &Labels) -> String {
@@ -92,10 +92,10 @@ fn labels(heading: &str, labels: &Labels) -> String {
         let label = format!("{key}={value}");
         format!(" - {}\n", out::printable(&label))
     };
-    below(heading, &labels.iter().map(label).collect::<String>())
+    with_heading(heading, &labels.iter().map(label).collect::<String>())
 }
 
-fn below(heading: &str, text: &str) -> String {
+fn with_heading(heading: &str, text: &str) -> String {
     if heading.is_empty() || text.is_empty() {
         text.to_owned()
     } else {

@@ -42,7 +42,9 @@ fn prefixed(name: &ServiceName, bindings: &[Binding]) -> Option<ServiceName> {
         let prefix = names.as_str().strip_suffix('*')?;
         ServiceName::parse(&format!("{prefix}{name}")).ok()
     });
-    candidates.min_by_key(|candidate| candidate.as_str().len()).filter(|candidate| candidate != name)
+    candidates
+        .min_by_key(|candidate| candidate.as_str().len())
+        .filter(|candidate| candidate != name)
 }
 
 #[cfg(test)]

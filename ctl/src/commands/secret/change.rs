@@ -24,8 +24,10 @@ pub(super) async fn remove(
     references: &[String],
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    for_each::print_done(references, async |reference| client.remove_secret(class, reference).await)
-        .await
+    for_each::run_and_print(references, async |reference| {
+        client.remove_secret(class, reference).await
+    })
+    .await
 }
 
 /// Atomically activates one version of each object, or starts a canary and waits up to `wait_ns`

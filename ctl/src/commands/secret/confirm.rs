@@ -4,7 +4,7 @@ use std::io::{self, BufRead, IsTerminal};
 
 use super::SecretError;
 use crate::host::Host;
-use crate::limits::ANSWER_BYTES_MAX;
+use crate::limits::CONFIRMATION_BYTES_MAX;
 use crate::out;
 
 /// Asks for confirmation, and fails if standard input is not a terminal.
@@ -25,7 +25,7 @@ pub(crate) fn is_confirmed(host: &Host, question: &str) -> bool {
 
 fn is_yes(input: impl BufRead) -> bool {
     let mut line = String::new();
-    let result = input.take(ANSWER_BYTES_MAX).read_line(&mut line);
+    let result = input.take(CONFIRMATION_BYTES_MAX).read_line(&mut line);
     result.is_ok() && ["y", "yes"].contains(&line.trim().to_lowercase().as_str())
 }
 

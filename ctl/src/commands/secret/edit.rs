@@ -54,7 +54,8 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
         Class::Config => {}
     }
     let mut config = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    let is_object = config.versions.iter().any(|version| version.number == config.current && version.is_object);
+    let is_object =
+        config.versions.iter().any(|version| version.number == config.current && version.is_object);
     if is_object {
         config.data = [fields::pretty(&config.data)?.expose(), b"\n"].concat();
     }
@@ -74,7 +75,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     }
     let stored = async {
         edited?;
-        let value = Plaintext::of_bytes(class, "the editor", Zeroizing::new(text))?;
+        let value = Plaintext::from_bytes(class, "the editor", Zeroizing::new(text))?;
         store(host, class, name.as_str(), NonZeroU64::new(config.version_index), value, is_object)
             .await
     };
@@ -110,7 +111,7 @@ fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
     let mut command = Command::new("sh");
     command.args(["-c", &line, &editor]);
     if class == Class::Secret {
-        secret::confine_editor_files(&draft.folder, &editor, &mut command);
+        secret::confine_editor_files(&draft.dir, &editor, &mut command);
     }
     match command.arg(&draft.file).status() {
         Ok(status) if status.success() => Ok(()),
@@ -128,7 +129,7 @@ fn editor(variable: impl Fn(&str) -> Option<String>) -> String {
 /// A private temporary file for the editor. Unless `keep` is called, its directory is removed on
 /// drop, along with any other files that the editor created there.
 struct Draft {
-    folder: PathBuf,
+    dir: PathBuf,
     file: PathBuf,
     is_kept: bool,
 }
@@ -136,7 +137,7 @@ struct Draft {
 impl Draft {
     fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, EditError> {
         let dir = parent.join(format!("coffer-edit-{}", random::hex::<8>()));
-        let draft = Self { file: dir.join(name), folder: dir, is_kept: false };
+        let draft = Self { file: dir.join(name), dir, is_kept: false };
         match draft.write(text) {
             Ok(()) => Ok(draft),
             Err(error) => {
@@ -147,7 +148,7 @@ impl Draft {
     }
 
     fn write(&self, text: &[u8]) -> io::Result<()> {
-        DirBuilder::new().mode(0o700).create(&self.folder)?;
+        DirBuilder::new().mode(0o700).create(&self.dir)?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
         file?.write_all(text)
     }
@@ -174,7 +175,7 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_kept {
-            fs::remove_dir_all(&self.folder).ok();
+            fs::remove_dir_all(&self.dir).ok();
         }
     }
 }

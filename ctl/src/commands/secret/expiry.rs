@@ -26,8 +26,12 @@ pub(super) fn date_ns(time: ExpiryTime) -> u64 {
 pub(super) fn table_cell(expiry: Option<v1::Expiry>, now: i64) -> String {
     match expiry.unwrap_or_default().expires_at {
         0 => String::new(),
-        expires_at if expires_at <= now => format!("expired {}", human::age(now, expires_at).to_lowercase()),
-        expires_at => format!("in {}", human::duration(expires_at.saturating_sub(now)).to_lowercase()),
+        expires_at if expires_at <= now => {
+            format!("expired {}", human::age(now, expires_at).to_lowercase())
+        }
+        expires_at => {
+            format!("in {}", human::duration(expires_at.saturating_sub(now)).to_lowercase())
+        }
     }
 }
 

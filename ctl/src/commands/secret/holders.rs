@@ -23,7 +23,8 @@ fn counts(holder: &Holder) -> String {
         return holder.tasks.to_string();
     }
     let task_noun = if holder.is_volume { "node" } else { "task" };
-    let kinds = [(holder.tasks, task_noun), (holder.containers, "container"), (holder.units, "unit")];
+    let kinds =
+        [(holder.tasks, task_noun), (holder.containers, "container"), (holder.units, "unit")];
     let kinds = kinds.into_iter().filter(|(count, _)| *count > 0);
     let words =
         kinds.map(|(count, kind)| format!("{count} {kind}{}", if count == 1 { "" } else { "s" }));
@@ -71,7 +72,7 @@ pub(super) fn table_cell(holders: &[Holder]) -> String {
 }
 
 /// Returns an object's versions as JSON for `inspect`, oldest first.
-pub(super) fn json_versions(secret: &v1::Value) -> Vec<Value> {
+pub(super) fn json_versions(secret: &v1::Secret) -> Vec<Value> {
     let version = |version: &Version| {
         let holders = sorted(&secret.holders, version.number);
         let holders = holders.iter().map(|holder| {
@@ -96,7 +97,7 @@ pub(super) fn json_versions(secret: &v1::Value) -> Vec<Value> {
 }
 
 /// Formats an object's versions and rollout status for `inspect --pretty`.
-pub(super) fn pretty_versions(secret: &v1::Value) -> String {
+pub(super) fn pretty_versions(secret: &v1::Secret) -> String {
     let line = |version: &Version| {
         let labels = match version.labels.join(", ") {
             empty if empty.is_empty() => empty,
@@ -118,14 +119,17 @@ pub(super) fn pretty_versions(secret: &v1::Value) -> String {
         if lines.is_empty() { lines } else { format!("Versions:\n{lines}") },
         section("Canary", secret.canary.iter().map(canary_text).collect()),
         section("Lagging", lagging_lines(&secret.lagging)),
-        section("Blind spots", secret.blind_spots.iter().map(|text| out::printable(text)).collect()),
+        section(
+            "Blind spots",
+            secret.blind_spots.iter().map(|text| out::printable(text)).collect(),
+        ),
     ]
     .concat()
 }
 
 /// Adds rollout details to an object's JSON: the canary, the lagging holders, and any "blind spots"
 /// (reasons why the list of holders may be incomplete).
-pub(super) fn add_rollout(object: &mut Value, secret: &v1::Value) {
+pub(super) fn add_rollout(object: &mut Value, secret: &v1::Secret) {
     if let Some(Canary { version, state, reason, ended_at }) = &secret.canary {
         let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));
         object["Canary"] =

@@ -38,7 +38,7 @@ pub(super) async fn inspect(
     exit::all(errors)
 }
 
-fn json_object(class: Class, secret: &v1::Value) -> Value {
+fn json_object(class: Class, secret: &v1::Secret) -> Value {
     let mut object = json!(objects::value(secret, class == Class::Config));
     expiry::add_json(&mut object, secret.expiry);
     if secret.certificate_expires_at != 0 {
@@ -52,7 +52,7 @@ fn json_object(class: Class, secret: &v1::Value) -> Value {
     object
 }
 
-fn pretty_text(class: Class, secret: &v1::Value) -> String {
+fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     let label = |(key, value): (&String, &String)| {
         let label = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
         format!(" - {}\n", out::printable(&label))
@@ -97,14 +97,14 @@ mod tests {
     use super::*;
     use crate::client::Labels;
 
-    fn object(labels: &[(&str, &str)]) -> v1::Value {
+    fn object(labels: &[(&str, &str)]) -> v1::Secret {
         let timestamp = 1_795_206_672_518_797_996;
         let labels: Labels =
             labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let spec = Some(v1::SecretSpec { name: "n".to_owned(), labels, ..Default::default() });
         let id = "i".to_owned();
         let data = b"a = 1\n".to_vec();
-        v1::Value {
+        v1::Secret {
             id,
             version_index: 11,
             created_at: timestamp,
@@ -168,7 +168,7 @@ mod tests {
             tasks: 3,
             ..Holder::default()
         };
-        let secret = v1::Value {
+        let secret = v1::Secret {
             versions: vec![version(1, &[]), version(2, &["blue", "current"])],
             holders: vec![holder("web"), holder("api")],
             ..object(&[])

@@ -46,7 +46,7 @@ pub(super) async fn list(
     listing(class, secrets, clock::now_ns()).print(&format)
 }
 
-fn listing(class: Class, secrets: Vec<v1::Value>, now: i64) -> Listing {
+fn listing(class: Class, secrets: Vec<v1::Secret>, now: i64) -> Listing {
     let columns = match class {
         Class::Secret => SECRET_COLUMNS,
         Class::Config => CONFIG_COLUMNS,
@@ -54,7 +54,7 @@ fn listing(class: Class, secrets: Vec<v1::Value>, now: i64) -> Listing {
     Listing { columns, rows: secrets.into_iter().map(|secret| row(class, secret, now)).collect() }
 }
 
-fn row(class: Class, secret: v1::Value, now: i64) -> Row {
+fn row(class: Class, secret: v1::Secret, now: i64) -> Row {
     let spec = secret.spec.unwrap_or_default();
     let driver = (class == Class::Secret).then_some(spec.driver);
     let times = [secret.created_at, secret.updated_at];
@@ -62,8 +62,9 @@ fn row(class: Class, secret: v1::Value, now: i64) -> Row {
     cells.extend(driver);
     cells.extend(times.map(|timestamp| human::age(now, timestamp)));
     if class == Class::Secret {
-        cells
-            .extend(secret.rotation.map(|status| schedule::cells(&status, now)).unwrap_or_default());
+        cells.extend(
+            secret.rotation.map(|status| schedule::cells(&status, now)).unwrap_or_default(),
+        );
     }
     cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {
@@ -103,9 +104,16 @@ mod tests {
                 tasks: 2,
                 ..Holder::default()
             }];
-            let secret =
-                v1::Value { id, created_at: timestamp, updated_at, spec, holders, ..Default::default() };
-            let table = listing(class, vec![secret], timestamp + 16_000_000_000).render(&Format::Table);
+            let secret = v1::Secret {
+                id,
+                created_at: timestamp,
+                updated_at,
+                spec,
+                holders,
+                ..Default::default()
+            };
+            let table =
+                listing(class, vec![secret], timestamp + 16_000_000_000).render(&Format::Table);
             assert_eq!(table, Ok(expected.to_owned()), "{class}");
         }
     }

@@ -90,7 +90,10 @@ pub(crate) fn line(name: &str, number: u32) -> String {
 
 /// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Only the first form accepts a
 /// path that contains `=`.
-fn parse_sources(class: Class, arguments: &[String]) -> Result<Vec<(&str, Option<&str>)>, SecretError> {
+fn parse_sources(
+    class: Class,
+    arguments: &[String],
+) -> Result<Vec<(&str, Option<&str>)>, SecretError> {
     let sources = match arguments {
         [name] if !name.contains('=') => vec![(name.as_str(), None)],
         [name, file] if !name.contains('=') || grant::is_path(name) && !file.contains('=') => {

@@ -40,7 +40,7 @@ pub(super) async fn cancel(host: &Host, class: Class, names: &[String]) -> Resul
         return Err(SecretError::ScheduledConfig.into());
     }
     let client = Client::connect(host).await?;
-    for_each::print_done(names, async |name| client.cancel_round(name).await).await
+    for_each::run_and_print(names, async |name| client.cancel_round(name).await).await
 }
 
 /// Handles `--generate` if a named secret has a schedule, and returns whether one does. Storing a
@@ -104,12 +104,12 @@ async fn wait_for_round(
     let mut delay = CHECK_FIRST;
     loop {
         let text = match client.inspect_secret(Class::Secret, name).await {
-            Ok(v1::Value { rotation: Some(status), current, .. })
+            Ok(v1::Secret { rotation: Some(status), current, .. })
                 if status.rounds > before.rounds =>
             {
                 return Ok(current);
             }
-            Ok(v1::Value { rotation: Some(status), .. }) => progress(name, before, &status)?,
+            Ok(v1::Secret { rotation: Some(status), .. }) => progress(name, before, &status)?,
             Ok(_) => return Err(RoundError::Canceled(name.to_owned()).into()),
             // A round survives a leader change.
             Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
@@ -136,7 +136,7 @@ fn progress(
     before: &RotationStatus,
     status: &RotationStatus,
 ) -> Result<String, RoundError> {
-    let problem = out::printable(&status.trouble);
+    let problem = out::printable(&status.problem);
     // A retry keeps the earlier failure until it succeeds.
     let earlier_failures = if status.step == before.step { before.failures } else { 0 };
     match status.step.as_str() {

@@ -106,7 +106,7 @@ pub(super) fn cells(status: &RotationStatus, now: i64) -> [String; 2] {
         ..=0 => "due".to_owned(),
         remaining => format!("in {}", human::duration(remaining).to_lowercase()),
     };
-    [last, next + if status.trouble.is_empty() { "" } else { " (needs attention)" }]
+    [last, next + if status.problem.is_empty() { "" } else { " (needs attention)" }]
 }
 
 pub(super) fn json(status: &RotationStatus) -> Value {
@@ -126,12 +126,14 @@ pub(super) fn json(status: &RotationStatus) -> Value {
         "NextAt": time(status.next_at),
         "Failures": status.failures,
         "RetryAt": time(status.retry_at),
-        "Trouble": status.trouble,
+        "Trouble": status.problem,
     })
 }
 
 pub(super) fn pretty(status: &RotationStatus) -> String {
-    let time = |timestamp, fallback: &str| if timestamp == 0 { fallback.to_owned() } else { human::to_the_second(timestamp) };
+    let time = |timestamp, fallback: &str| {
+        if timestamp == 0 { fallback.to_owned() } else { human::to_the_second(timestamp) }
+    };
     let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
     let timeout =
         if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
@@ -148,7 +150,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         ("Step:", status.step.clone()),
         ("Failed attempts:", count(status.failures)),
         ("Next attempt:", time(status.retry_at, "")),
-        ("Trouble:", status.trouble.clone()),
+        ("Trouble:", status.problem.clone()),
     ];
     let rows = rows.iter().filter(|(_, text)| !text.is_empty());
     let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));

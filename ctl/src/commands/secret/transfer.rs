@@ -12,7 +12,11 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 
-pub(crate) async fn run(host: &Host, transfer: Transfer, args: TransferArgs) -> Result<(), Failure> {
+pub(crate) async fn run(
+    host: &Host,
+    transfer: Transfer,
+    args: TransferArgs,
+) -> Result<(), Failure> {
     let TransferArgs { yes, dry_run, source, target } = args;
     let client = Client::connect(host).await?;
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;

@@ -46,7 +46,7 @@ pub(super) async fn list(
 
 pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    for_each::print_done(references, async |reference| {
+    for_each::run_and_print(references, async |reference| {
         if client.purge_secret(reference).await?.has_deleted {
             out::error_line(format_args!(
                 "Earlier secrets named {reference} can still be undeleted. Repeat the command to destroy them too."
@@ -80,7 +80,7 @@ pub(crate) async fn undelete(
     if let Some(prefix) = prefix {
         return undelete_prefix(&client, &prefix).await;
     }
-    for_each::print_done(references, async |reference| {
+    for_each::run_and_print(references, async |reference| {
         client.undelete_secrets(vec![reference.to_owned()]).await
     })
     .await

@@ -98,10 +98,11 @@ pub(super) async fn until(
     Ok(())
 }
 
-fn done_text(secret: &v1::Value, goal: Goal) -> String {
+fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     let version = secret.current;
     let others = secret.holders.iter().filter(|holder| holder.version != version);
-    let has_standby = secret.versions.iter().flat_map(|version| &version.labels).any(|label| label == "standby");
+    let has_standby =
+        secret.versions.iter().flat_map(|version| &version.labels).any(|label| label == "standby");
     let holders = match others.map(holders::total).sum::<u64>() {
         _ if !goal.holders => format!("v{version} is current"),
         0 => format!("every holder has v{version}"),
@@ -123,7 +124,7 @@ fn done_text(secret: &v1::Value, goal: Goal) -> String {
 
 fn check_progress(
     class: Class,
-    secret: &v1::Value,
+    secret: &v1::Secret,
     version: u32,
     goal: Goal,
 ) -> Result<Progress, WaitError> {
@@ -133,7 +134,8 @@ fn check_progress(
     if current != version {
         return match secret.canary.as_ref().filter(|canary| canary.version == version) {
             Some(canary) if canary.state == "running" => {
-                let canary_holders = secret.holders.iter().filter(|holder| holder.version == version);
+                let canary_holders =
+                    secret.holders.iter().filter(|holder| holder.version == version);
                 let count: u64 = canary_holders.map(holders::total).sum();
                 let text = format!(
                     "watching the canary of v{version} (in use by {count} so far); Ctrl-C does not stop the canary"

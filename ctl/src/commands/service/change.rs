@@ -8,7 +8,7 @@ use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::service::{
-    Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, random_service_name,
+    Follow, Grant, LaunchSettings, Placement, ServiceSpec, TaskSpec, random_service_name,
 };
 use coffer_proto::v1;
 
@@ -39,7 +39,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let registry = args.container.shared.registry_secret.take();
     let certificates = args.certificates.grants();
     let mut task = TaskSpec { command: words, env, certificates, ..TaskSpec::default() };
-    let mut start = Start {
+    let mut start = LaunchSettings {
         image,
         entrypoint: args.entrypoint.unwrap_or_default().0,
         user: String::new(),
@@ -176,7 +176,9 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
         (args.placement_pref_add, args.placement_pref_rm),
     ]) {
         let strip_spaces = |text: &String| text.replace(' ', "");
-        list.retain(|existing| !remove.iter().any(|removed| strip_spaces(removed) == strip_spaces(existing)));
+        list.retain(|existing| {
+            !remove.iter().any(|removed| strip_spaces(removed) == strip_spaces(existing))
+        });
         list.extend(add);
     }
     let [constraints, preferences] = &rules;
@@ -234,7 +236,11 @@ pub(crate) async fn scale(
 }
 
 /// Restores a service's previous spec.
-pub(crate) async fn rollback(host: &Host, wait_args: WaitArgs, reference: &str) -> Result<(), Failure> {
+pub(crate) async fn rollback(
+    host: &Host,
+    wait_args: WaitArgs,
+    reference: &str,
+) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let service = client.inspect_service(reference).await?;
     client.rollback_service(&service).await?;
@@ -263,7 +269,7 @@ pub(crate) async fn grant_registry(
 
 /// Looks up a secret or config by its full name, ignoring case. The daemon also matches ID
 /// prefixes, but such a match is treated as not found.
-async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
+async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Secret, Failure> {
     match client.inspect_secret(class, name).await {
         Ok(secret) if secret.spec().name.eq_ignore_ascii_case(name) => Ok(secret),
         Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {

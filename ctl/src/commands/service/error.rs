@@ -10,9 +10,9 @@ pub(crate) enum ServiceError {
     #[error("{0}: scale can only be used with replicated or replicated-job mode")]
     GlobalScale(String),
     #[error(
-        "job {name} failed: {failed} of {wanted} tasks did not complete. See 'coffer service logs {name}'; 'coffer service update --force {name}' runs it again"
+        "job {name} failed: {failed} of {desired} tasks did not complete. See 'coffer service logs {name}'; 'coffer service update --force {name}' runs it again"
     )]
-    JobFailed { name: String, failed: u64, wanted: u64 },
+    JobFailed { name: String, failed: u64, desired: u64 },
     #[error(
         "no task of {0} is stopping: remove, scale or update the service first. For a removed service, use the ID shown by 'coffer status'"
     )]

@@ -2,7 +2,7 @@
 
 use coffer_core::secret::Class;
 use coffer_core::service::{
-    Cause, Grant, Limits, Placement, Port, Progress, TaskSpec, Update, Word,
+    Cause, Grant, Keyword, Limits, Placement, Port, Progress, TaskSpec, Update,
 };
 use coffer_service_spec::Service;
 
@@ -34,7 +34,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Labels", labels.collect::<Vec<_>>().join(", ")),
         ("Mode", spec.mode.word().to_owned()),
         ("Tasks", tasks),
-        ("Waits", service.obstacle.clone()),
+        ("Waits", service.blocker.clone()),
         ("Last update", update.unwrap_or_default()),
         ("Placement", placement(&spec.placement)),
         ("Command", command_line(spec)),
@@ -76,7 +76,8 @@ fn limits(Limits { nano_cpus, memory_bytes, pids }: Limits) -> String {
         (memory_bytes, format!("{} MiB", memory_bytes >> 20)),
         (pids, format!("{pids} processes")),
     ];
-    limits.into_iter()
+    limits
+        .into_iter()
         .filter(|(limit, _)| *limit > 0)
         .map(|(_, text)| text)
         .collect::<Vec<_>>()
@@ -123,7 +124,7 @@ fn update_text(update: &Update, now_ns: i64) -> String {
 #[cfg(test)]
 mod tests {
     use coffer_core::name::ServiceName;
-    use coffer_core::service::{ContainerOptions, RawFileOptions, ServiceSpec, Start};
+    use coffer_core::service::{ContainerOptions, LaunchSettings, RawFileOptions, ServiceSpec};
     use coffer_core::time::Timestamp;
 
     use super::*;
@@ -140,7 +141,7 @@ mod tests {
             update: None,
             running_tasks: 1,
             desired_tasks: 1,
-            obstacle: String::new(),
+            blocker: String::new(),
             job: None,
         }
     }
@@ -155,7 +156,12 @@ mod tests {
         let mut task =
             TaskSpec { grants: vec![grant("a", ""), grant("b", "3")], ..TaskSpec::default() };
         let options = ContainerOptions { ports, ..ContainerOptions::default() };
-        task.set_start(Start { image: "nginx".to_owned(), options, ..Start::default() }).unwrap();
+        task.set_start(LaunchSettings {
+            image: "nginx".to_owned(),
+            options,
+            ..LaunchSettings::default()
+        })
+        .unwrap();
         let mut service = service(task);
         let texts = ["node.role!=manager", "spread=node.labels.rack"].map(str::to_owned);
         let [constraint, preference] = texts;

@@ -13,7 +13,7 @@ use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
 use super::undo::{self, AppliedChange, RotatedValue};
-use super::{StackError, folder_of, read_files, stack_filter, stack_services, variable};
+use super::{StackError, base_dir, read_files, stack_filter, stack_services, variable};
 use crate::args::{DeployArgs, Prune, Registry};
 use crate::client::{CallError, Client, CreateOptions, MetadataChange, RejectionKind, Rotation};
 use crate::commands::{converge, service};
@@ -30,7 +30,7 @@ const STILL_DEPLOYED: &str = "The stack remains deployed. To revert it, deploy t
 /// Updates the cluster to match the Compose files.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
     let files = read_files(&args.compose)?;
-    let (document, unset) = compose::merged(&files, &folder_of(&args.compose), &variable, false)?;
+    let (document, unset) = compose::merged(&files, &base_dir(&args.compose), &variable, false)?;
     drop(files);
     let stack =
         compose::read(&document, &StackContext { stack: &args.stack, variables: &variable })?;
@@ -74,7 +74,9 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         }
         Ok(())
     };
-    Box::pin(finish).await.map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
+    Box::pin(finish)
+        .await
+        .map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
 }
 
 /// Validates a service's spec locally, using placeholder IDs for its secrets and configs.
@@ -83,7 +85,9 @@ fn validate_service(service: &StackService) -> Result<(), Failure> {
     let placeholder_id = ObjectId::from_entropy([0; 17]);
     for (class, requests) in [(Class::Secret, &service.secrets), (Class::Config, &service.configs)]
     {
-        let files = requests.iter().map(|request| request.grant(class, (placeholder_id.as_str(), &request.source)));
+        let files = requests
+            .iter()
+            .map(|request| request.grant(class, (placeholder_id.as_str(), &request.source)));
         Arc::make_mut(&mut spec.task).set_files(class, files.collect::<Result<_, _>>()?);
     }
     let checked = spec.checked().map(drop);
@@ -113,7 +117,7 @@ async fn change(
     // A job's effects cannot be undone, so start jobs only after all other services are accepted.
     services.sort_by_key(|(service, _)| service.spec.is_job());
     for (service, existing) in services {
-        ids.push(Box::pin(put(client, service, existing, applied)).await?);
+        ids.push(Box::pin(upsert_service(client, service, existing, applied)).await?);
     }
     Ok(ids)
 }
@@ -141,7 +145,9 @@ async fn prune(
 async fn warn_about_shared_networks(client: &Client, services: &[StackService]) {
     let mut networks = services.iter().flat_map(|service| service.spec.task.networks());
     let mut seen = BTreeSet::new();
-    let Some(shared) = networks.find(|attachment| !seen.insert(&attachment.network)) else { return };
+    let Some(shared) = networks.find(|attachment| !seen.insert(&attachment.network)) else {
+        return;
+    };
     // Also warn if the caller cannot list nodes, since there may be several.
     if !client.nodes().await.is_ok_and(|list| list.nodes.len() == 1) {
         out::error_line(format_args!(
@@ -155,7 +161,7 @@ async fn warn_about_shared_networks(client: &Client, services: &[StackService]) 
 struct PlannedValue {
     value: StackValue,
     plaintext: Option<Plaintext>,
-    found: Option<v1::Value>,
+    existing: Option<v1::Secret>,
 }
 
 /// Reads the value of each secret or config. This is done before the cluster is changed.
@@ -170,15 +176,15 @@ fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue
                     StackError::NotSet { class, key, variable }
                 })?;
                 let bytes = Zeroizing::new(std::os::unix::ffi::OsStringExt::into_vec(contents));
-                Some(Plaintext::of_bytes(class, variable, bytes)?)
+                Some(Plaintext::from_bytes(class, variable, bytes)?)
             }
             Source::Content(text) => {
                 let bytes = Zeroizing::new(std::mem::take(&mut **text).into_bytes());
-                Some(Plaintext::of_bytes(class, &value.key, bytes)?)
+                Some(Plaintext::from_bytes(class, &value.key, bytes)?)
             }
             Source::Driver(_) | Source::External => None,
         };
-        Ok(PlannedValue { value, plaintext, found: None })
+        Ok(PlannedValue { value, plaintext, existing: None })
     };
     values.into_iter().map(read).collect()
 }
@@ -193,18 +199,20 @@ async fn look_up(
     let mut resolved = Vec::new();
     for mut planned in values {
         let StackValue { name, source, template_driver, .. } = &planned.value;
-        planned.found = match client.inspect_secret(class, name).await {
+        planned.existing = match client.inspect_secret(class, name).await {
             Ok(existing) if existing.spec().name.eq_ignore_ascii_case(name) => Some(existing),
             Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
             Err(error) => return Err(error.into()),
         };
         let driver = if let Source::Driver(driver) = source { driver.as_str() } else { "" };
-        match (&planned.found, source) {
+        match (&planned.existing, source) {
             (None, Source::External) => {
                 return Err(Failure::new(format_args!("{class} not found: {name}")));
             }
             (None, _) | (_, Source::External) => {}
-            (Some(existing), _) if existing.spec().labels.get(STACK_LABEL).is_none_or(|owner| owner != stack) => {
+            (Some(existing), _)
+                if existing.spec().labels.get(STACK_LABEL).is_none_or(|owner| owner != stack) =>
+            {
                 let hint = "mark it as external or rename it in the Compose file";
                 return Err(StackError::Foreign(class.to_string(), name.clone(), hint).into());
             }
@@ -228,7 +236,7 @@ async fn apply_values(
 ) -> Result<(), Failure> {
     let mut rotations = Vec::new();
     let mut before = Vec::new();
-    for PlannedValue { value, plaintext, found: existing } in values {
+    for PlannedValue { value, plaintext, existing } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
         match (existing, source) {
             (_, Source::External) => {}
@@ -242,9 +250,17 @@ async fn apply_values(
                 }
                 if existing.spec().labels != labels {
                     let versioned_labels = Some((labels.clone(), existing.version_index));
-                    let change = MetadataChange { labels: versioned_labels, version_limit: None, expiry: None };
+                    let change = MetadataChange {
+                        labels: versioned_labels,
+                        version_limit: None,
+                        expiry: None,
+                    };
                     client.update_secret(class, &existing.id, change).await?;
-                    applied.push(AppliedChange::Labeled { class, before: Box::new(existing), labels });
+                    applied.push(AppliedChange::Labeled {
+                        class,
+                        before: Box::new(existing),
+                        labels,
+                    });
                 }
             }
             (None, source) => {
@@ -276,12 +292,14 @@ async fn rotate(
         let rotation = Rotation { is_active: true, only_changed: true, ..Rotation::default() };
         let numbers = client.rotate_secrets(class, batch, rotation).await?;
         let rotated = numbers.into_iter().zip(&mut before).filter(|(added, _)| *added != 0);
-        let rotated: Vec<_> = rotated.map(|(added, value)| RotatedValue { added, ..value }).collect();
+        let rotated: Vec<_> =
+            rotated.map(|(added, value)| RotatedValue { added, ..value }).collect();
         let line = |RotatedValue { name, added, .. }: &RotatedValue| {
             format!("Rotating {class} {name} to version {added}")
         };
         let lines: Vec<_> = rotated.iter().map(line).collect();
-        applied.extend((!rotated.is_empty()).then_some(AppliedChange::RotatedValue(class, rotated)));
+        applied
+            .extend((!rotated.is_empty()).then_some(AppliedChange::RotatedValue(class, rotated)));
         lines.into_iter().try_for_each(out::progress)?;
     }
     Ok(())
@@ -314,7 +332,14 @@ async fn look_up_service(
 ) -> Result<Option<Service>, Failure> {
     match client.inspect_service(name).await {
         Ok(existing) if existing.spec.name.as_str() != name => Ok(None),
-        Ok(existing) if existing.spec.labels.as_map().get(STACK_LABEL).is_some_and(|owner| owner == stack) => {
+        Ok(existing)
+            if existing
+                .spec
+                .labels
+                .as_map()
+                .get(STACK_LABEL)
+                .is_some_and(|owner| owner == stack) =>
+        {
             Ok(Some(existing))
         }
         Ok(_) => {
@@ -328,7 +353,7 @@ async fn look_up_service(
 }
 
 /// Creates or updates a service and returns its ID.
-async fn put(
+async fn upsert_service(
     client: &Client,
     service: StackService,
     existing: Option<Service>,
@@ -409,7 +434,8 @@ mod tests {
     #[test]
     fn values_are_batched_by_request_size() {
         let value = |bytes: usize| {
-            let plaintext = Plaintext::of_bytes(Class::Config, "x", Zeroizing::new(vec![1; bytes]));
+            let plaintext =
+                Plaintext::from_bytes(Class::Config, "x", Zeroizing::new(vec![1; bytes]));
             ("x".to_owned(), plaintext.unwrap())
         };
         let max = value_bytes_max(Class::Config);

@@ -19,7 +19,7 @@ pub(super) enum AppliedChange {
     },
     Labeled {
         class: Class,
-        before: Box<v1::Value>,
+        before: Box<v1::Secret>,
         labels: Labels,
     },
     /// The rotations from one request, which are also rolled back together.
@@ -51,9 +51,11 @@ enum UndoError {
 }
 
 /// Returns the current version number.
-pub(super) fn current(value: &v1::Value) -> Option<u32> {
+pub(super) fn current(value: &v1::Secret) -> Option<u32> {
     let mut versions = value.versions.iter();
-    versions.find(|version| version.labels.iter().any(|label| label == "current")).map(|version| version.number)
+    versions
+        .find(|version| version.labels.iter().any(|label| label == "current"))
+        .map(|version| version.number)
 }
 
 /// Rolls back the changes in reverse order, and adds each outcome to `failure`.
@@ -105,7 +107,10 @@ impl AppliedChange {
                 let describe = |RotatedValue { name, before, added, .. }: &RotatedValue| {
                     format!("{class} {name} from version {before} to {added}")
                 };
-                format!("the rotation of {}", values.iter().map(describe).collect::<Vec<_>>().join(", "))
+                format!(
+                    "the rotation of {}",
+                    values.iter().map(describe).collect::<Vec<_>>().join(", ")
+                )
             }
             Self::CreatedService { name, .. } => format!("the new service {name}"),
             Self::UpdatedService(before) => format!("the update of service {}", before.spec.name),
@@ -134,7 +139,11 @@ impl AppliedChange {
 
 /// Reactivates the previous versions. The new versions are not destroyed, because a task may
 /// already depend on one, for example to decrypt data that it has stored.
-async fn rotate_back(client: &Client, class: Class, values: &[RotatedValue]) -> Result<(), UndoError> {
+async fn rotate_back(
+    client: &Client,
+    class: Class,
+    values: &[RotatedValue],
+) -> Result<(), UndoError> {
     let mut versions = Vec::new();
     for RotatedValue { id, before, added, .. } in values {
         if current(&client.inspect_secret(class, id).await?) != Some(*added) {

@@ -4,12 +4,12 @@ use coffer_proto::v1;
 use coffer_proto::v1::certs_server::Certs;
 use tonic::{Request, Status};
 
-use super::{FakeService, RpcResult, answer};
+use super::{FakeService, RpcResult, respond};
 
 impl Certs for FakeService {
     async fn renew(&self, _: Request<v1::RenewCertsRequest>) -> RpcResult<v1::ChangeResponse> {
         self.state().renewals += 1;
-        answer(v1::ChangeResponse::default())
+        respond(v1::ChangeResponse::default())
     }
 
     async fn sign(&self, _: Request<v1::SignCertRequest>) -> RpcResult<v1::SignCertResponse> {

@@ -8,7 +8,7 @@ use coffer_proto::v1::services_server::Services;
 use futures_util::{Stream, StreamExt as _, stream};
 use tonic::{Request, Status};
 
-use super::{CREATED_AT, FakeService, NODE, RpcResult, TASK, answer};
+use super::{CREATED_AT, FakeService, NODE, RpcResult, TASK, respond};
 
 impl Services for FakeService {
     async fn create_service(
@@ -28,7 +28,7 @@ impl Services for FakeService {
             ..v1::Service::default()
         };
         self.state().services.insert(spec.name, service);
-        answer(v1::CreateServiceResponse { id, index: 13 })
+        respond(v1::CreateServiceResponse { id, index: 13 })
     }
 
     async fn list_services(
@@ -36,7 +36,7 @@ impl Services for FakeService {
         _: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesResponse> {
         let services = self.state().services.values().cloned().collect();
-        answer(v1::ListServicesResponse { services, next: String::new(), index: 13 })
+        respond(v1::ListServicesResponse { services, next: String::new(), index: 13 })
     }
 
     async fn inspect_service(
@@ -44,7 +44,7 @@ impl Services for FakeService {
         request: Request<v1::InspectServiceRequest>,
     ) -> RpcResult<v1::InspectServiceResponse> {
         let service = self.service(&request.into_inner().reference)?;
-        answer(v1::InspectServiceResponse { service: Some(service), index: 13, volume: None })
+        respond(v1::InspectServiceResponse { service: Some(service), index: 13, volume: None })
     }
 
     async fn tasks(
@@ -70,7 +70,7 @@ impl Services for FakeService {
             ..v1::Task::default()
         };
         let tasks = (1..=spec.replicas).map(task).collect();
-        answer(v1::ListTasksResponse { tasks, service_name: spec.name, index: 13 })
+        respond(v1::ListTasksResponse { tasks, service_name: spec.name, index: 13 })
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::ServiceAndTasks, Status>> + Send>>;
@@ -84,7 +84,7 @@ impl Services for FakeService {
         let request = Request::new(v1::ListTasksRequest { reference, node: String::new() });
         let tasks = self.tasks(request).await?.into_inner().tasks;
         let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks, volume: None })]);
-        answer(Box::pin(first.chain(stream::pending())))
+        respond(Box::pin(first.chain(stream::pending())))
     }
 
     async fn update_service(
@@ -103,7 +103,7 @@ impl Services for FakeService {
         let spec = Some(spec);
         let after = v1::Service { spec, previous, running_tasks, desired_tasks, ..before };
         self.state().services.insert(name, after);
-        answer(v1::ChangeResponse { index: 14 })
+        respond(v1::ChangeResponse { index: 14 })
     }
 
     async fn rollback(
@@ -117,7 +117,7 @@ impl Services for FakeService {
         let name = spec.name.clone();
         let previous = before.spec.clone();
         self.state().services.insert(name, v1::Service { spec: Some(spec), previous, ..before });
-        answer(v1::ChangeResponse { index: 15 })
+        respond(v1::ChangeResponse { index: 15 })
     }
 
     async fn remove(
@@ -126,7 +126,7 @@ impl Services for FakeService {
     ) -> RpcResult<v1::RemoveServiceResponse> {
         let reference = request.into_inner().reference;
         match self.state().services.remove(&reference) {
-            Some(_) => answer(v1::RemoveServiceResponse { index: 14 }),
+            Some(_) => respond(v1::RemoveServiceResponse { index: 14 }),
             None => Err(Status::not_found(format!("service {reference} not found"))),
         }
     }
@@ -135,7 +135,7 @@ impl Services for FakeService {
         &self,
         _request: Request<v1::KillTasksRequest>,
     ) -> RpcResult<v1::KillTasksResponse> {
-        answer(v1::KillTasksResponse::default())
+        respond(v1::KillTasksResponse::default())
     }
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
@@ -169,7 +169,7 @@ impl Services for FakeService {
         let chunks = lines.iter().map(|line| chunk(v1::LogStream::Stdout, line));
         let chunks: Vec<_> =
             std::iter::once(chunk(v1::LogStream::Stderr, b"a complaint")).chain(chunks).collect();
-        answer(Box::pin(stream::iter(chunks.into_iter().map(Ok))))
+        respond(Box::pin(stream::iter(chunks.into_iter().map(Ok))))
     }
 }
 

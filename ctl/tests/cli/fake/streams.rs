@@ -8,12 +8,12 @@ use coffer_proto::v1::events_server::Events;
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status};
 
-use super::{FakeService, RpcResult, answer};
+use super::{FakeService, RpcResult, respond};
 
 type MessageStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Streams `messages`, and then either closes or stays open forever.
-fn sent<T: Send + 'static>(messages: Vec<T>, closes: bool) -> MessageStream<T> {
+fn message_stream<T: Send + 'static>(messages: Vec<T>, closes: bool) -> MessageStream<T> {
     let messages = stream::iter(messages.into_iter().map(Ok));
     if closes { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }
 }
@@ -27,7 +27,7 @@ impl Events for FakeService {
     ) -> RpcResult<Self::WatchStream> {
         let state = self.state();
         let Some(after) = request.into_inner().after else {
-            return answer(sent(Vec::new(), state.closes_event_stream));
+            return respond(message_stream(Vec::new(), state.closes_event_stream));
         };
         let first_index = state.events.first().map_or(0, |event| event.index);
         if after != 0 && after + 1 < first_index {
@@ -35,32 +35,35 @@ impl Events for FakeService {
         }
         let is_newer = |event: &&v1::Event| event.index > after;
         let events = state.events.iter().filter(is_newer).cloned().collect();
-        let mut response = Response::new(sent(events, state.closes_event_stream));
+        let mut response = Response::new(message_stream(events, state.closes_event_stream));
         response.metadata_mut().insert("coffer-forgotten-until", state.forgotten_until.into());
         Ok(response)
     }
 }
 
 impl Audit for FakeService {
-    type QueryStream = MessageStream<v1::AuditAnswer>;
+    type QueryStream = MessageStream<v1::AuditResponse>;
 
     async fn query(&self, _: Request<v1::AuditQuery>) -> RpcResult<Self::QueryStream> {
         let records =
-            self.state().records.clone().into_iter().map(v1::audit_answer::Answer::Record);
-        answer(sent(records.map(|record| v1::AuditAnswer { answer: Some(record) }).collect(), true))
+            self.state().records.clone().into_iter().map(v1::audit_response::Part::Record);
+        respond(message_stream(
+            records.map(|record| v1::AuditResponse { part: Some(record) }).collect(),
+            true,
+        ))
     }
 
     async fn verify(
         &self,
         _: Request<v1::VerifyAuditRequest>,
     ) -> RpcResult<v1::VerifyAuditResponse> {
-        answer(v1::VerifyAuditResponse::default())
+        respond(v1::VerifyAuditResponse::default())
     }
 
     async fn checkpoint(
         &self,
         _: Request<v1::CheckpointRequest>,
     ) -> RpcResult<v1::CheckpointResponse> {
-        answer(v1::CheckpointResponse::default())
+        respond(v1::CheckpointResponse::default())
     }
 }

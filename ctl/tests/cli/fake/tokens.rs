@@ -4,7 +4,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Status};
 
-use super::{FakeService, RpcResult, answer};
+use super::{FakeService, RpcResult, respond};
 
 const HOUR: i64 = 3_600_000_000_000;
 
@@ -17,7 +17,7 @@ impl Tokens for FakeService {
         let expires_at = request
             .ttl_secs
             .map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
-        answer(v1::CreateTokenResponse {
+        respond(v1::CreateTokenResponse {
             token: "SWMTKN-1-f".to_owned(),
             listed: Some(v1::Token {
                 id: "tok3".to_owned(),
@@ -46,7 +46,7 @@ impl Tokens for FakeService {
             uses_max: Some(2),
             ..v1::Token::default()
         };
-        answer(v1::ListTokensResponse { tokens: vec![first, second], index: 1 })
+        respond(v1::ListTokensResponse { tokens: vec![first, second], index: 1 })
     }
 
     async fn revoke(
@@ -54,7 +54,7 @@ impl Tokens for FakeService {
         request: Request<v1::RevokeTokenRequest>,
     ) -> RpcResult<v1::ChangeResponse> {
         match request.into_inner().reference.as_str() {
-            "tok1" => answer(v1::ChangeResponse { index: 1 }),
+            "tok1" => respond(v1::ChangeResponse { index: 1 }),
             other => Err(Status::not_found(format!("token {other} not found"))),
         }
     }

@@ -7,7 +7,7 @@ use coffer_proto::v1::configs_server::Configs;
 use coffer_proto::v1::secrets_server::Secrets;
 use tonic::{Request, Status};
 
-use super::{CREATED_AT, FakeService, FakeState, RpcResult, answer};
+use super::{CREATED_AT, FakeService, FakeState, RpcResult, respond};
 
 /// One secret or config.
 #[derive(Clone, Default)]
@@ -59,7 +59,7 @@ impl Class {
 }
 
 impl StoredValue {
-    fn wire(&self, class: Class, with_versions: bool) -> v1::Value {
+    fn wire(&self, class: Class, with_versions: bool) -> v1::Secret {
         let current = self.tags["current"];
         let to_version = |(number, value): (&u32, &Vec<u8>)| v1::Version {
             number: *number,
@@ -80,7 +80,7 @@ impl StoredValue {
             tasks: *tasks,
             ..v1::Holder::default()
         };
-        v1::Value {
+        v1::Secret {
             id: self.id.clone(),
             version_index: self.version_index,
             created_at: CREATED_AT,
@@ -91,7 +91,7 @@ impl StoredValue {
             version_limit: self.version_limit,
             data,
             holders: self.holders.iter().map(to_holder).collect(),
-            ..v1::Value::default()
+            ..v1::Secret::default()
         }
     }
 
@@ -116,7 +116,9 @@ impl StoredValue {
             "id" => self.id.starts_with(&filter.value),
             "names" => name == filter.value.to_lowercase(),
             "label" => match filter.value.split_once('=') {
-                Some((key, value)) => self.spec.labels.get(key).is_some_and(|actual| actual == value),
+                Some((key, value)) => {
+                    self.spec.labels.get(key).is_some_and(|actual| actual == value)
+                }
                 None => self.spec.labels.contains_key(&filter.value),
             },
             _ => name.starts_with(&filter.value.to_lowercase()),
@@ -124,7 +126,7 @@ impl StoredValue {
     }
 }
 
-fn known(class: Class, filters: &[v1::Filter]) -> Result<(), Status> {
+fn validate_filters(class: Class, filters: &[v1::Filter]) -> Result<(), Status> {
     let is_supported = |key: &str| {
         ["id", "name", "label"].contains(&key) || (key == "names" && class == Class::Secret)
     };
@@ -163,7 +165,7 @@ impl FakeService {
             ids.push(id);
         }
         *objects = updated;
-        answer(v1::CreateSecretsResponse { ids, index: 11 })
+        respond(v1::CreateSecretsResponse { ids, index: 11 })
     }
 
     /// Returns one object per page, to exercise pagination.
@@ -172,7 +174,7 @@ impl FakeService {
         class: Class,
         request: v1::ListSecretsRequest,
     ) -> RpcResult<v1::ListSecretsResponse> {
-        known(class, &request.filters)?;
+        validate_filters(class, &request.filters)?;
         let mut state = self.state();
         let mut rest = class.objects(&mut state).iter().filter(|(name, stored)| {
             **name > request.after && request.filters.iter().all(|filter| stored.passes(filter))
@@ -180,7 +182,7 @@ impl FakeService {
         let first = rest.next();
         let next = first.filter(|_| rest.next().is_some()).map(|(name, _)| name.clone());
         let values = first.map(|(_, stored)| stored.wire(class, false)).into_iter().collect();
-        answer(v1::ListSecretsResponse {
+        respond(v1::ListSecretsResponse {
             values,
             folders: Vec::new(),
             next: next.unwrap_or_default(),
@@ -195,7 +197,7 @@ impl FakeService {
     ) -> RpcResult<v1::InspectSecretResponse> {
         let mut state = self.state();
         let value = class.find(&mut state, &request.reference)?.wire(class, true);
-        answer(v1::InspectSecretResponse { value: Some(value), index: 11 })
+        respond(v1::InspectSecretResponse { value: Some(value), index: 11 })
     }
 
     /// Returns at most two values per response, to exercise batching.
@@ -215,7 +217,7 @@ impl FakeService {
             let value = stored.values[&number].clone();
             values.push(v1::PlainValue { name, number, version_index, value, is_object: false });
         }
-        answer(v1::ReadValuesResponse { values, index: 12 })
+        respond(v1::ReadValuesResponse { values, index: 12 })
     }
 
     #[expect(clippy::unused_self, reason = "the macro below calls methods")]
@@ -231,7 +233,7 @@ impl FakeService {
         let mut state = self.state();
         let name = class.find(&mut state, &request.reference)?.spec.name.clone();
         class.objects(&mut state).remove(&name);
-        answer(v1::ChangeResponse { index: 12 })
+        respond(v1::ChangeResponse { index: 12 })
     }
 
     fn rotate_secrets(
@@ -264,7 +266,7 @@ impl FakeService {
             }
             numbers.push(number);
         }
-        answer(v1::RotateSecretsResponse { numbers, index: 12, ..Default::default() })
+        respond(v1::RotateSecretsResponse { numbers, index: 12, ..Default::default() })
     }
 
     fn activate_versions(
@@ -288,7 +290,7 @@ impl FakeService {
         for (selector, number) in request.values.iter().zip(numbers) {
             class.find(&mut state, &selector.reference)?.make_current(number);
         }
-        answer(v1::ChangeResponse { index: 12 })
+        respond(v1::ChangeResponse { index: 12 })
     }
 
     fn rollback_secrets(
@@ -300,13 +302,14 @@ impl FakeService {
         let mut steps = Vec::new();
         for reference in &request.references {
             let stored = class.find(&mut state, reference)?;
-            let no_previous = || Status::failed_precondition(format!("{reference} has no previous"));
+            let no_previous =
+                || Status::failed_precondition(format!("{reference} has no previous"));
             let previous = stored.tags.get("previous").copied().ok_or_else(no_previous)?;
             let from = stored.tags["current"];
             steps.push(v1::RollbackStep { from, to: previous, was_canary: false });
             stored.make_current(previous);
         }
-        answer(v1::RollbackSecretsResponse { index: 12, steps })
+        respond(v1::RollbackSecretsResponse { index: 12, steps })
     }
 
     fn destroy_version(
@@ -320,7 +323,7 @@ impl FakeService {
             return Err(Status::failed_precondition("it is held"));
         }
         match stored.values.remove(&request.number) {
-            Some(_) => answer(v1::ChangeResponse { index: 12 }),
+            Some(_) => respond(v1::ChangeResponse { index: 12 }),
             None => Err(Status::not_found(format!("no version {}", request.number))),
         }
     }
@@ -339,7 +342,7 @@ impl FakeService {
         if request.version_limit != 0 {
             stored.version_limit = request.version_limit;
         }
-        answer(v1::ChangeResponse { index: 12 })
+        respond(v1::ChangeResponse { index: 12 })
     }
 }
 

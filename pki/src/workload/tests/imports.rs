@@ -203,8 +203,8 @@ fn the_issuers_own_key_identifier_is_used() {
     let signer = Organization::new(|_, _| {}).signer();
     let id = encode::authority_key_id(b"ca");
     for der in [
-        only(&signer.leaf(&plan("a"), &new_key()).unwrap().pem),
-        only(&signer.cross_sign(&ca_plan(), &new_root().0.certificate).unwrap()),
+        single_der(&signer.leaf(&plan("a"), &new_key()).unwrap().pem),
+        single_der(&signer.cross_sign(&ca_plan(), &new_root().0.certificate).unwrap()),
         signer.crl(NOW, 1, &[]).unwrap().der,
     ] {
         assert!(der.windows(id.len()).any(|window| window == id));

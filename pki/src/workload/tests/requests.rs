@@ -39,7 +39,8 @@ fn generated_keys_match_only_their_own_certificates() {
 #[test]
 fn weak_keys_and_ambiguous_requests_are_refused() {
     let plain = vector!("plain");
-    let with_description = format!("Subject: a\n\n{plain}\n").replace("CERTIFICATE", "NEW CERTIFICATE");
+    let with_description =
+        format!("Subject: a\n\n{plain}\n").replace("CERTIFICATE", "NEW CERTIFICATE");
     let bytes = CSR_BYTES_MAX + 1;
     for (text, expected) in [
         (vector!("sha384"), None),

@@ -93,7 +93,8 @@ fn crls_list_reasons_and_never_predate_them() {
     let serial = plan("a").serial;
     let revoked = Reason::ALL.map(|reason| Revocation { serial, at_secs: NOW - 5, reason });
     let all_codes = vec![None, Some(1), Some(3), Some(4), Some(5)];
-    for (revoked, start, expected) in [(&[][..], NOW - HOUR, Vec::new()), (&revoked, NOW - 5, all_codes)]
+    for (revoked, start, expected) in
+        [(&[][..], NOW - HOUR, Vec::new()), (&revoked, NOW - 5, all_codes)]
     {
         let der = new_signer().crl(NOW, u64::MAX, revoked).unwrap().der;
         let list = CertificateRevocationList::from_der(&der).unwrap().1;

@@ -168,7 +168,8 @@ async fn dial_as(
         config.with_no_client_auth()
     } else {
         let chain = pem_to_der(&identity.chain)?.into_iter().map(CertificateDer::from).collect();
-        config.with_client_auth_cert(chain, PrivatePkcs8KeyDer::from(identity.key.clone()).into())?
+        config
+            .with_client_auth_cert(chain, PrivatePkcs8KeyDer::from(identity.key.clone()).into())?
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = TcpStream::connect(addr).await?;

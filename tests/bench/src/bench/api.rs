@@ -24,7 +24,7 @@ pub struct ApiOptions {
     pub secs: f64,
     pub rounds: usize,
     /// The number of secrets to list.
-    pub listed: usize,
+    pub list_size: usize,
 }
 
 /// Measures list latency and the creation rate over gRPC and the Docker API, compared with Swarm.
@@ -34,8 +34,8 @@ pub async fn measure(
     swarm: &Swarm,
 ) -> Result<Table, Box<dyn Error>> {
     // Measure listing first, before any other secrets exist.
-    let coffer_us = list(&managers[0].socket(), options.listed).await?;
-    let swarm_us = list(&swarm.socket(0), options.listed).await?;
+    let coffer_us = list(&managers[0].socket(), options.list_size).await?;
+    let swarm_us = list(&swarm.socket(0), options.list_size).await?;
     let secs = Duration::from_secs_f64(options.secs);
     let server_pids = [managers[0].pid()];
     let idle_pids = swarm.pids();
@@ -56,7 +56,7 @@ pub async fn measure(
             let mut clients = Vec::new();
             for number in 0..CLIENTS {
                 let name = format!("a{round}-{number}");
-                clients.push(swarm::Creator::at(socket, name, BYTES).await?);
+                clients.push(swarm::Creator::connect(socket, name, BYTES).await?);
             }
             rates.push(load(clients, secs, &server_pids, &idle_pids).await?.per_second);
         }
@@ -80,7 +80,12 @@ pub async fn measure(
         "secrets/s",
         json!(ratio(&api, &swarm_api)),
     );
-    row("coffer: list all secrets (speedup over swarm)", coffer_us / 1e3, "ms", json!(swarm_us / coffer_us));
+    row(
+        "coffer: list all secrets (speedup over swarm)",
+        coffer_us / 1e3,
+        "ms",
+        json!(swarm_us / coffer_us),
+    );
     row("swarm: list all secrets", swarm_us / 1e3, "ms", Value::Null);
     Ok(table)
 }

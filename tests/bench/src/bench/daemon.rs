@@ -110,7 +110,8 @@ impl Daemon {
     pub async fn cluster(program: &Path, parent: &Path, count: u16) -> io::Result<Vec<Self>> {
         let mut managers = vec![Self::init(program, parent).await?];
         let mut leader_client = SwarmClient::new(managers[0].connect().await?);
-        let tokens = leader_client.join_tokens(JoinTokensRequest {}).await.map_err(io::Error::other)?;
+        let tokens =
+            leader_client.join_tokens(JoinTokensRequest {}).await.map_err(io::Error::other)?;
         let token = tokens.into_inner().manager;
         for number in 1..count {
             let daemon = Self::start(program, parent, number)?;

@@ -24,7 +24,8 @@ pub async fn run_worker(
 ) -> Result<(), Failure> {
     let identity = issue(&addr, &token, &roots, None).await?;
     let origin = format!("https://{LEADER}").parse()?;
-    let mut client = DispatcherClient::new(Wire::over(dial(&addr, &identity).await?, &origin).await?);
+    let mut client =
+        DispatcherClient::new(Wire::over(dial(&addr, &identity).await?, &origin).await?);
     let trust_root = roots.into_bytes();
     let description = swarmkit::NodeDescription {
         hostname: "bench".to_owned(),
@@ -53,7 +54,7 @@ pub async fn run_worker(
                             let Some(swarmkit::SecretSpec { data, .. }) = value.spec else { continue };
                             observations.send((number, (String::from_utf8(data)?.parse()?, arrived_ns))).ok();
                         }
-                        Some(Item::Task(task)) => updates.push(runs(&task)),
+                        Some(Item::Task(task)) => updates.push(running_status(&task)),
                         Some(Item::Config(_)) | None => {}
                     }
                 }
@@ -70,7 +71,7 @@ pub async fn run_worker(
     }
 }
 
-fn runs(task: &swarmkit::Task) -> swarmkit::TaskStatusUpdate {
+fn running_status(task: &swarmkit::Task) -> swarmkit::TaskStatusUpdate {
     swarmkit::TaskStatusUpdate {
         task_id: task.id.clone(),
         status: Some(swarmkit::TaskStatus { state: 512, ..Default::default() }),

@@ -74,8 +74,9 @@ impl FailoverCluster for Vec<Daemon> {
     async fn leader(&self) -> io::Result<usize> {
         let mut nodes = NodesClient::new(self[0].connect().await?);
         let list = nodes.list(ListNodesRequest {}).await.map_err(io::Error::other)?.into_inner();
-        let is_leader =
-            |node: &&coffer_proto::v1::Node| node.manager.as_ref().is_some_and(|manager| manager.leader);
+        let is_leader = |node: &&coffer_proto::v1::Node| {
+            node.manager.as_ref().is_some_and(|manager| manager.leader)
+        };
         let addr = list.nodes.iter().find(is_leader).and_then(|node| node.manager.as_ref());
         let addr = addr.map(|manager| manager.addr.clone()).unwrap_or_default();
         let index = self.iter().position(|daemon| daemon.addr() == addr);

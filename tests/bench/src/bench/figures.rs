@@ -66,9 +66,10 @@ impl Table {
             return;
         }
         let head = self.headings.iter().map(|heading| (*heading).to_owned()).collect();
-        let body = self.rows.iter().map(|row| row.iter().map(shown).collect());
+        let body = self.rows.iter().map(|row| row.iter().map(format_cell).collect());
         let lines: Vec<Vec<String>> = std::iter::once(head).chain(body).collect();
-        let column_width = |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
+        let column_width =
+            |column: usize| lines.iter().map(|line| line[column].len()).max().unwrap_or(0);
         let widths: Vec<usize> = (0..self.headings.len()).map(column_width).collect();
         for line in &lines {
             let cells = line
@@ -87,7 +88,7 @@ fn aligned(cell: &str, width: usize, align_left: bool) -> String {
 }
 
 /// Formats a cell, showing decimals only for small fractional numbers.
-fn shown(cell: &Value) -> String {
+fn format_cell(cell: &Value) -> String {
     match cell {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),

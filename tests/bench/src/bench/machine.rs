@@ -25,7 +25,8 @@ fn ticks_of(process: &str) -> u64 {
 fn machine_ticks() -> (u64, u64) {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let first_line = stat.lines().next().unwrap_or_default();
-    let fields: Vec<u64> = first_line.split_whitespace().filter_map(|text| text.parse().ok()).collect();
+    let fields: Vec<u64> =
+        first_line.split_whitespace().filter_map(|text| text.parse().ok()).collect();
     // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
     // included in the first two.
     let total: u64 = fields.iter().take(8).sum();
@@ -36,7 +37,7 @@ fn machine_ticks() -> (u64, u64) {
 /// The CPU counters at the start of a measurement.
 pub struct Meter {
     servers: Vec<(u32, u64)>,
-    own: u64,
+    client_ticks: u64,
     busy: u64,
     total: u64,
 }
@@ -47,7 +48,7 @@ pub struct CpuUsage {
     /// CPU time of each server.
     pub servers: Vec<Duration>,
     /// CPU time of this process.
-    pub own: Duration,
+    pub client: Duration,
     /// The fraction of total CPU used by unrelated processes, from 0 to 1.
     pub other_cpu: f64,
 }
@@ -56,22 +57,25 @@ impl Meter {
     pub fn start(servers: &[u32]) -> Self {
         let servers = servers.iter().map(|pid| (*pid, ticks_of(&pid.to_string()))).collect();
         let (busy, total) = machine_ticks();
-        Self { servers, own: ticks_of("self"), busy, total }
+        Self { servers, client_ticks: ticks_of("self"), busy, total }
     }
 
     pub fn used(&self) -> CpuUsage {
         let (busy, total) = machine_ticks();
         let current_ticks = |pid: &u32| ticks_of(&pid.to_string());
-        let servers: Vec<u64> =
-            self.servers.iter().map(|(pid, start_ticks)| current_ticks(pid).saturating_sub(*start_ticks)).collect();
-        let client_ticks = ticks_of("self").saturating_sub(self.own);
+        let servers: Vec<u64> = self
+            .servers
+            .iter()
+            .map(|(pid, start_ticks)| current_ticks(pid).saturating_sub(*start_ticks))
+            .collect();
+        let client_ticks = ticks_of("self").saturating_sub(self.client_ticks);
         let bench_ticks = client_ticks + servers.iter().sum::<u64>();
         let other_ticks = (busy - self.busy).saturating_sub(bench_ticks);
         let tick_secs = 1.0 / rustix::param::clock_ticks_per_second() as f64;
         let to_duration = |ticks: u64| Duration::from_secs_f64(ticks as f64 * tick_secs);
         CpuUsage {
             servers: servers.into_iter().map(to_duration).collect(),
-            own: to_duration(client_ticks),
+            client: to_duration(client_ticks),
             other_cpu: other_ticks as f64 / (total - self.total).max(1) as f64,
         }
     }

@@ -66,7 +66,7 @@ impl Client {
         TlsConnector::from(Arc::clone(&self.0)).connect(name, stream).await
     }
 
-    async fn calls(&self, addr: &str) -> Result<NodeCaClient<Wire>, Failure> {
+    async fn connect_ca(&self, addr: &str) -> Result<NodeCaClient<Wire>, Failure> {
         let stream = self.dial(addr).await?;
         let origin = format!("https://{MANAGER}").parse()?;
         Ok(NodeCaClient::new(Wire::over(stream, &origin).await?))
@@ -76,7 +76,7 @@ impl Client {
 /// A node with an open connection.
 pub struct Node {
     pub client: Client,
-    calls: NodeCaClient<Wire>,
+    ca_client: NodeCaClient<Wire>,
     requests: Vec<Vec<u8>>,
 }
 
@@ -91,7 +91,7 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
     let cluster = swarm.inspect(InspectSwarmRequest {}).await?.into_inner();
-    let root = first_of(&cluster.root_certificate)?;
+    let root = first_certificate(&cluster.root_certificate)?;
     let anonymous = Client::new(root.clone(), None)?;
     let mut nodes = Vec::new();
     let mut joins = Latencies::default();
@@ -100,7 +100,7 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
         let random = SystemRandom::new();
         let key = KeyDocument::generate(&random)?;
         let csr = csr::make(&SigningKey::parse(key.expose(), &random)?)?.into_bytes();
-        let mut ca_client = anonymous.calls(&manager.addr()).await?;
+        let mut ca_client = anonymous.connect_ca(&manager.addr()).await?;
         let request = swarmkit::IssueNodeCertificateRequest {
             csr,
             token: token.clone(),
@@ -108,19 +108,20 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
         };
         let node_id = ca_client.issue_node_certificate(request).await?.into_inner().node_id;
         let request = swarmkit::NodeCertificateStatusRequest { node_id };
-        let certificate = ca_client.node_certificate_status(request).await?.into_inner().certificate;
+        let certificate =
+            ca_client.node_certificate_status(request).await?.into_inner().certificate;
         let pem = String::from_utf8(certificate.unwrap_or_default().certificate)?;
-        let client = Client::new(root.clone(), Some((first_of(&pem)?, key)))?;
-        let ca_client = client.calls(&manager.addr()).await?;
+        let client = Client::new(root.clone(), Some((first_certificate(&pem)?, key)))?;
+        let ca_client = client.connect_ca(&manager.addr()).await?;
         if number >= managers.len() {
             joins.push(start.elapsed());
         }
-        nodes.push(Node { client, calls: ca_client, requests: requests()? });
+        nodes.push(Node { client, ca_client, requests: requests()? });
     }
     Ok(Joined { nodes, joins })
 }
 
-fn first_of(pem: &str) -> Result<CertificateDer<'static>, Failure> {
+fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, Failure> {
     let der = pem_to_der(pem)?.into_iter().next();
     Ok(CertificateDer::from(der.ok_or("the PEM data contains no certificate")?))
 }
@@ -141,7 +142,7 @@ pub async fn renew(joined: &Joined, duration: Duration) -> Result<usize, Failure
     let should_stop = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for node in &joined.nodes {
-        let mut ca_client = node.calls.clone();
+        let mut ca_client = node.ca_client.clone();
         let requests = node.requests.clone();
         let should_stop = Arc::clone(&should_stop);
         tasks.spawn(async move {

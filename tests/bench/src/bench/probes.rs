@@ -105,7 +105,7 @@ impl Writers {
 }
 
 /// Waits until each node acknowledges a write and is up to date.
-pub async fn all_serve<O: FailoverCluster>(nodes: &O, round: usize) -> io::Result<()> {
+pub async fn wait_until_serving<O: FailoverCluster>(nodes: &O, round: usize) -> io::Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for node in 0..nodes.count() {
         let mut attempt = 0;

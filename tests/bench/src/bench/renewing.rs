@@ -84,7 +84,8 @@ pub async fn last_switch_ns(out_dir: &Path, tasks: usize, start_ns: u128) -> Res
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        let logs = fs::read_dir(out_dir)?.flatten().flat_map(|file| fs::read_to_string(file.path()));
+        let logs =
+            fs::read_dir(out_dir)?.flatten().flat_map(|file| fs::read_to_string(file.path()));
         let times = logs.filter_map(|log| log.lines().last()?.rsplit(' ').next()?.parse().ok());
         let times: Vec<u128> = times.filter(|time_ns| *time_ns > start_ns).collect();
         if times.len() == tasks {

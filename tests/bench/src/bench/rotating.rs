@@ -42,7 +42,11 @@ async fn until(description: &str, mut condition: impl FnMut() -> bool) -> Result
 }
 
 /// Measures `rounds` rotations in Coffer, with long-running command tasks.
-pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Latencies, Failure> {
+pub async fn measure_coffer(
+    managers: &[Daemon],
+    dir: &Path,
+    rounds: usize,
+) -> Result<Latencies, Failure> {
     let scratch = Scratch::new(dir, "seen")?;
     fs::set_permissions(scratch.path(), fs::Permissions::from_mode(0o777))?;
     let wire = managers[0].connect().await?;
@@ -82,7 +86,8 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
         };
         let request = RotateSecretsRequest { versions: vec![version], ..Default::default() };
         secrets.rotate(request).await?;
-        until("all tasks have read the new value", || count_readers(&value) == managers.len()).await?;
+        until("all tasks have read the new value", || count_readers(&value) == managers.len())
+            .await?;
         latencies.push(start.elapsed());
     }
     Ok(latencies)
@@ -107,7 +112,7 @@ fn image(engines: &Path, dir: &Path) -> io::Result<Vec<u8>> {
 
 /// Measures `rounds` secret replacements in Swarm. All tasks are updated at once, and old ones are
 /// killed immediately. A new task has the new secret as soon as it is running.
-pub async fn theirs(
+pub async fn measure_swarm(
     swarm: &Swarm,
     engines: &Path,
     dir: &Path,

@@ -57,8 +57,9 @@ pub fn measure(duration: Duration) -> Result<SigningRates, Failure> {
         black_box(issue_leaf(&plan, &public, &root, &key)?);
         Ok(())
     })?;
-    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, node_key.expose(), &random)
-        .map_err(|error| error.to_string())?;
+    let pair =
+        EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, node_key.expose(), &random)
+            .map_err(|error| error.to_string())?;
     let message = [7; SIGNED_BYTES];
     let signature = pair.sign(&random, &message).map_err(|error| error.to_string())?;
     let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, pair.public_key().as_ref());
@@ -72,7 +73,10 @@ pub fn measure(duration: Duration) -> Result<SigningRates, Failure> {
     Ok(SigningRates { certificates, opened, bare })
 }
 
-fn rate(duration: Duration, mut operation: impl FnMut() -> Result<(), Failure>) -> Result<f64, Failure> {
+fn rate(
+    duration: Duration,
+    mut operation: impl FnMut() -> Result<(), Failure>,
+) -> Result<f64, Failure> {
     let start = Instant::now();
     let mut count = 0_u32;
     while start.elapsed() < duration {

@@ -201,13 +201,13 @@ impl Swarm {
 
     /// Returns a client that creates secrets on the leader over its own connection.
     pub async fn creator(&self, prefix: String, bytes: usize) -> io::Result<Creator> {
-        Creator::at(&self.socket(0), prefix, bytes).await
+        Creator::connect(&self.socket(0), prefix, bytes).await
     }
 }
 
 impl Creator {
     /// Connects to any socket that serves the Docker API.
-    pub async fn at(socket: &Path, prefix: String, bytes: usize) -> io::Result<Self> {
+    pub async fn connect(socket: &Path, prefix: String, bytes: usize) -> io::Result<Self> {
         let engine = Engine::connect(socket).await?;
         // Build the base64 encoding of repeated 0xa5 bytes.
         let rest = ["", "pQ==", "paU="][bytes % 3];

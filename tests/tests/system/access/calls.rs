@@ -19,8 +19,13 @@ use crate::access::people::{Person, api_addr, as_root, refused, serving, serving
 impl Person {
     /// Connects to any manager with this person's session.
     pub(crate) fn wire(&self, node: &Node) -> Wire {
-        let read_file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
-        Wire::remote(&api_addr(node), &read_file("ca.pem"), &read_file("cert.pem"), &read_file("key.pem"))
+        let read_file = |name| fs::read_to_string(self.session_dir().join(name)).unwrap();
+        Wire::remote(
+            &api_addr(node),
+            &read_file("ca.pem"),
+            &read_file("cert.pem"),
+            &read_file("key.pem"),
+        )
     }
 
     /// Builds a signed login request for a certificate's key.
@@ -46,8 +51,13 @@ impl Person {
 /// Connects with a key that the cluster does not know.
 fn stranger(node: &Node, person: &Person) -> Wire {
     let certified = rcgen::generate_simple_self_signed([]).unwrap();
-    let ca = fs::read_to_string(person.session_folder().join("ca.pem")).unwrap();
-    Wire::remote(&api_addr(node), &ca, &certified.cert.pem(), &certified.signing_key.serialize_pem())
+    let ca = fs::read_to_string(person.session_dir().join("ca.pem")).unwrap();
+    Wire::remote(
+        &api_addr(node),
+        &ca,
+        &certified.cert.pem(),
+        &certified.signing_key.serialize_pem(),
+    )
 }
 
 /// Retries a call until the daemon itself responds. An unauthenticated connection is closed after a
@@ -59,7 +69,11 @@ fn call_with_retry(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, S
     })
 }
 
-fn ask<T: Message + Default>(wire: &Wire, call: &str, request: impl Message) -> Result<T, Status> {
+fn call_typed<T: Message + Default>(
+    wire: &Wire,
+    call: &str,
+    request: impl Message,
+) -> Result<T, Status> {
     let response = wire.call(&format!("/coffer.v1.{call}"), request.encode_to_vec())?;
     Ok(T::decode(response.as_slice()).unwrap())
 }
@@ -84,7 +98,11 @@ fn every_call_requires_login_and_permission() {
             }
             _ => Code::PermissionDenied,
         };
-        assert_eq!(call_with_retry(&anonymous, path, BROKEN).unwrap_err().code(), expected, "{path}");
+        assert_eq!(
+            call_with_retry(&anonymous, path, BROKEN).unwrap_err().code(),
+            expected,
+            "{path}"
+        );
     }
     for (role, names) in Role::ALL.iter().flat_map(|role| [(role, "*"), (role, "shop-*")]) {
         as_root(&node, &format!("access grant pat {role} {names}"));
@@ -99,7 +117,11 @@ fn every_call_requires_login_and_permission() {
                 _ => false,
             };
             let expected = if is_allowed { Code::Internal } else { Code::PermissionDenied };
-            assert_eq!(authenticated.code(path, BROKEN.to_vec()), expected, "{role} over {names}: {path}");
+            assert_eq!(
+                authenticated.code(path, BROKEN.to_vec()),
+                expected,
+                "{role} over {names}: {path}"
+            );
         }
         as_root(&node, &format!("access revoke pat {role} {names}"));
     }
@@ -113,15 +135,16 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
     let alice = Person::new("alice").invited(&node, "--role admin --names *");
     let wire = alice.wire(&node);
     let response: v1::ChallengeResponse =
-        ask(&wire, "Access/Challenge", v1::ChallengeRequest::default()).unwrap();
-    let certificate = fs::read_to_string(alice.session_folder().join("cert.pem")).unwrap();
+        call_typed(&wire, "Access/Challenge", v1::ChallengeRequest::default()).unwrap();
+    let certificate = fs::read_to_string(alice.session_dir().join("cert.pem")).unwrap();
     let ssh_signature = alice.login(&response, &certificate).ssh_signature;
 
     let thief = stranger(&node, &alice);
     let thief_response = call_with_retry(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
-    for challenge in
-        [response.challenge, v1::ChallengeResponse::decode(thief_response.as_slice()).unwrap().challenge]
-    {
+    for challenge in [
+        response.challenge,
+        v1::ChallengeResponse::decode(thief_response.as_slice()).unwrap().challenge,
+    ] {
         let login = v1::LoginRequest {
             challenge,
             ssh_signature: ssh_signature.clone(),
@@ -227,7 +250,8 @@ fn responses_hide_what_the_caller_may_not_see() {
         .collect();
     let mut events =
         wire.stream("/coffer.v1.Events/Watch", [number(1, 0), number(2, 1)].concat()).unwrap();
-    responses.push(("events", std::iter::from_fn(|| events.message().unwrap()).flatten().collect()));
+    responses
+        .push(("events", std::iter::from_fn(|| events.message().unwrap()).flatten().collect()));
     for (call, bytes) in responses {
         let text = String::from_utf8_lossy(&bytes);
         assert!(
@@ -235,11 +259,15 @@ fn responses_hide_what_the_caller_may_not_see() {
             "{call}: {text}"
         );
     }
-    let inspected: v1::InspectSecretResponse =
-        ask(&wire, "Secrets/Inspect", v1::InspectSecretRequest { reference: "shop-db".into() })
-            .unwrap();
+    let inspected: v1::InspectSecretResponse = call_typed(
+        &wire,
+        "Secrets/Inspect",
+        v1::InspectSecretRequest { reference: "shop-db".into() },
+    )
+    .unwrap();
     assert_eq!(inspected.value.unwrap().versions[0].size, 0);
-    let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+    let status: v1::StatusResponse =
+        call_typed(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
     assert_eq!((status.secrets, status.services, status.memory_used), (1, 1, 1 << 20));
 }
 
@@ -283,11 +311,18 @@ fn authorization_precedes_plugin_calls_and_value_comparisons() {
     assert!(plugin.accept().is_err(), "the plugin was called");
     let wire = dev.wire(&node);
     for guess in [&b"guess"[..], b"wrong"] {
-        let rotate_request = [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
-        assert_eq!(wire.code("/coffer.v1.Secrets/Rotate", rotate_request.concat()), Code::PermissionDenied);
+        let rotate_request =
+            [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
+        assert_eq!(
+            wire.code("/coffer.v1.Secrets/Rotate", rotate_request.concat()),
+            Code::PermissionDenied
+        );
         let update_request =
             [field(1, b"bank-db"), field(5, &[field(1, b"bank-db"), field(2, guess)].concat())];
-        assert_eq!(wire.code("/coffer.v1.Secrets/Update", update_request.concat()), Code::PermissionDenied);
+        assert_eq!(
+            wire.code("/coffer.v1.Secrets/Update", update_request.concat()),
+            Code::PermissionDenied
+        );
     }
     wait_until("the audit log records the missing permission", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
@@ -321,7 +356,10 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
     assert!((1_000..1_100).contains(&allowed_guesses), "{allowed_guesses}");
     // The rate limiter allows one more guess every ten seconds, so one of these calls may succeed.
     let codes = [guess(0), update(b"next"), guess(1), update(b"next")];
-    assert!(codes[1] == Code::ResourceExhausted || codes[3] == Code::ResourceExhausted, "{codes:?}");
+    assert!(
+        codes[1] == Code::ResourceExhausted || codes[3] == Code::ResourceExhausted,
+        "{codes:?}"
+    );
     node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").assert_ok();
 }
 
@@ -333,7 +371,8 @@ fn service_wait_uses_one_stream_that_revocation_closes() {
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").assert_ok();
     let wire = dev.wire(&node);
-    let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+    let status: v1::StatusResponse =
+        call_typed(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
     assert_eq!(status.services, 1);
     let calls = wait_for("the last call appears in the audit log", || {
         let calls = as_root(&node, "audit tail --format {{.Identity}}:{{.Call}}");
@@ -379,13 +418,19 @@ fn connection_opened_before_login_stays_unauthenticated() {
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let certified = rcgen::generate_simple_self_signed([]).unwrap();
-    let ca = fs::read_to_string(alice.session_folder().join("ca.pem")).unwrap();
-    let connect =
-        || Wire::remote(&api_addr(&node), &ca, &certified.cert.pem(), &certified.signing_key.serialize_pem());
+    let ca = fs::read_to_string(alice.session_dir().join("ca.pem")).unwrap();
+    let connect = || {
+        Wire::remote(
+            &api_addr(&node),
+            &ca,
+            &certified.cert.pem(),
+            &certified.signing_key.serialize_pem(),
+        )
+    };
     let wire = connect();
     let response = call_with_retry(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
-    let login =
-        alice.login(&v1::ChallengeResponse::decode(response.as_slice()).unwrap(), &certified.cert.pem());
+    let login = alice
+        .login(&v1::ChallengeResponse::decode(response.as_slice()).unwrap(), &certified.cert.pem());
     let connected_at = Instant::now();
     let wire = connect();
     call_with_retry(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
@@ -443,10 +488,11 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let wire = job.wire(&node);
     let present = |jwt: &str| {
         let request = v1::LoginRequest { jwt: jwt.to_owned(), ..v1::LoginRequest::default() };
-        ask::<v1::LoginResponse>(&wire, "Access/Login", request).unwrap_err()
+        call_typed::<v1::LoginResponse>(&wire, "Access/Login", request).unwrap_err()
     };
     let logins_left = || {
-        let response: v1::WhoAmIResponse = ask(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
+        let response: v1::WhoAmIResponse =
+            call_typed(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
         response.limits[1].remaining
     };
     for jti in 0..100 {

@@ -74,7 +74,8 @@ impl Issuer {
         let identity = certified(address, &scratch);
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
         let config = ServerConfig::builder().with_no_client_auth();
-        let config = config.with_single_cert(vec![identity.cert.der().clone()], key.into()).unwrap();
+        let config =
+            config.with_single_cert(vec![identity.cert.der().clone()], key.into()).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)

@@ -1,7 +1,7 @@
 //! Tests permissions and logins across restarts, key rotations, a restore and quorum loss. Also
 //! covers local users on a manager.
 
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Node, Operator, Run, binaries, cluster, needs};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes};
@@ -108,7 +108,7 @@ fn container_root_counts_as_root_without_a_user_namespace() {
         ("setpriv --reuid 61239 --regid 61239 --clear-groups unshare --map-root-user", "false"),
     ] {
         let script = format!(r#"exec {wrapper} "$0" whoami --format '{{{{.Root}}}}'"#);
-        let mut shell = clean("sh".as_ref());
+        let mut shell = clean_command("sh".as_ref());
         shell
             .args(["-c", &script])
             .env("COFFER_HOST", format!("unix://{}", node.socket().display()));

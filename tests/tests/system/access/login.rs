@@ -21,7 +21,10 @@ fn invitation_is_single_use_and_bound_to_its_cluster() {
     // remains valid.
     let digest = line.split('/').nth(3).unwrap();
     let wrong_digest = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
-    refused(alice.coffer(&wrong_digest), "its certificate was not issued by this cluster's API root");
+    refused(
+        alice.coffer(&wrong_digest),
+        "its certificate was not issued by this cluster's API root",
+    );
     assert_eq!(alice.coffer("context ls -q").word(), "local");
     alice.coffer(&format!("login {line}")).assert_ok();
     assert_eq!(alice.coffer(WHO).word(), "alice");
@@ -39,7 +42,7 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
-    let dir = alice.session_folder();
+    let dir = alice.session_dir();
     let copy = alice.home().path("copy");
     let mode = |file| fs::metadata(dir.join(file)).unwrap().permissions().mode() & 0o777;
     assert_eq!([".", "key.pem"].map(mode), [0o700, 0o600]);

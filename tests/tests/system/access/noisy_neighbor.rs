@@ -95,7 +95,11 @@ impl Attacker {
                     .collect();
                 let extra_args: Vec<_> =
                     variables.iter().map(String::as_str).chain(["--", "true"]).collect();
-                self.run(&format!("service create -d --name shop-fat-{}", round % 8), &extra_args, b"");
+                self.run(
+                    &format!("service create -d --name shop-fat-{}", round % 8),
+                    &extra_args,
+                    b"",
+                );
                 self.run(&format!("service rm shop-fat-{}", (round + 4) % 8), &[], b"");
             }
         }

@@ -17,15 +17,16 @@ fn oidc_login_works_by_invitation_or_group() {
     let hosts = Hosts::for_test(2);
     let scratch = Scratch::new();
     let script = binaries::source_tree().join("tests/tests/system/access/provider.mjs");
-    certified(&hosts.outside(), &scratch);
+    certified(&hosts.outside_address(), &scratch);
     let mut provider = Command::new(&script);
-    provider.arg("serve").arg(packages).arg(hosts.outside()).current_dir(scratch.folder());
+    provider.arg("serve").arg(packages).arg(hosts.outside_address()).current_dir(scratch.dir());
     let _provider =
         Background(provider.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
     let node = serving(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
-    let url = wait_for("the provider is listening", || fs::read_to_string(scratch.path("url")).ok());
+    let url =
+        wait_for("the provider is listening", || fs::read_to_string(scratch.path("url")).ok());
     let ca = scratch.path("ca.pem");
     let line = as_root(&node, "access login-line");
     let laptop = Person::without_key("laptop").on_host(hosts.host(1));
@@ -43,7 +44,10 @@ fn oidc_login_works_by_invitation_or_group() {
     let client_flags = "--client-id coffer --scope profile --scope groups --private";
     as_root(
         &node,
-        &format!("access issuer add corp --kind oidc --url {url} {client_flags} --ca {}", ca.display()),
+        &format!(
+            "access issuer add corp --kind oidc --url {url} {client_flags} --ca {}",
+            ca.display()
+        ),
     );
     as_root(&node, "access grant corp:Ops reader shop-*");
 

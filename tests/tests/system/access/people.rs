@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use coffer_tests::hosts::on;
-use coffer_tests::node::clean;
+use coffer_tests::hosts::command_on;
+use coffer_tests::node::clean_command;
 pub(crate) use coffer_tests::vault_api::{api_addr, serving};
 use coffer_tests::{Node, Run, Scratch, binaries, engine, needs, wait_until};
 
@@ -82,7 +82,7 @@ impl Person {
     /// Moves the user's key into an SSH agent and deletes the key file.
     pub(crate) fn with_agent(self) -> Self {
         let socket = self.home.path("agent");
-        let mut agent = clean(Path::new("ssh-agent"));
+        let mut agent = clean_command(Path::new("ssh-agent"));
         agent.args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()).stderr(Stdio::null());
         let person = Self { agent: Some(Background(agent.spawn().unwrap())), ..self };
         wait_until("the agent has the key", || {
@@ -111,14 +111,17 @@ impl Person {
     }
 
     /// Returns the directory that holds `ca.pem`, `cert.pem` and `key.pem` for the context `work`.
-    pub(crate) fn session_folder(&self) -> PathBuf {
+    pub(crate) fn session_dir(&self) -> PathBuf {
         self.home.path(".cache/coffer/work")
     }
 
     /// Builds a command that runs in this user's environment.
     pub(crate) fn command(&self, program: &Path) -> Command {
-        let mut command = self.host.as_ref().map_or_else(|| clean(program), |host| on(host, program));
-        command.env("HOME", self.home.folder()).current_dir(self.home.folder());
+        let mut command = self
+            .host
+            .as_ref()
+            .map_or_else(|| clean_command(program), |host| command_on(host, program));
+        command.env("HOME", self.home.dir()).current_dir(self.home.dir());
         for variable in ["SSH_AUTH_SOCK", "DOCKER_CONFIG", "DOCKER_CONTEXT", "VISUAL"] {
             command.env_remove(variable);
         }

@@ -49,7 +49,7 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     let hosts = Hosts::for_test(3);
     let nodes = [0, 1].map(|index| serving(Node::for_test().on_host(&hosts, index)));
     let _daemons = cluster::form(&nodes);
-    let github = Issuer::at(&hosts.outside());
+    let github = Issuer::at(&hosts.outside_address());
     let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
     let leader = &nodes[leader_index];
     let follower = &nodes[1 - leader_index];
@@ -97,7 +97,9 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
         let log = follower.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
         assert!(!log.contains("eyJ"), "{log}");
         let mut records = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        records.find(|record| record["Identity"] == "ci-shop" && record["Call"] == "/coffer.v1.Access/Login")
+        records.find(|record| {
+            record["Identity"] == "ci-shop" && record["Call"] == "/coffer.v1.Access/Login"
+        })
     });
     assert_eq!(record["Note"], expected_note, "{record}");
     let binding = "jwt github repository_id=456789 environment=production";
@@ -114,7 +116,8 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
     for (name, kind, issuer) in
         [("git", "gitlab", &gitlab), ("east", "kubernetes", &east), ("west", "kubernetes", &west)]
     {
-        let add_command = format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
+        let add_command =
+            format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
         node.coffer_reading(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
     }
     refused(node.coffer(&words("access trust ci git project_id=42")), "needs ref_protected=true");
@@ -166,7 +169,8 @@ fn token_is_shown_once_network_bound_and_revocable() {
     let node = serving(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
     node.secret("db-main", b"value");
-    let [program, thief] = [1, 2].map(|index| Person::without_key("program").on_host(hosts.host(index)));
+    let [program, thief] =
+        [1, 2].map(|index| Person::without_key("program").on_host(hosts.host(index)));
     let create_command = format!(
         "access token create backup --role reader --names db-* --from {}",
         hosts.address(1)
@@ -190,13 +194,17 @@ fn token_is_shown_once_network_bound_and_revocable() {
     program.coffer_reading(&login, token.as_bytes()).assert_ok();
     assert_eq!(program.coffer("secret read db-main").assert_ok(), "value");
     let mut stolen = thief.coffer_command(WHO);
-    assert_eq!(Run::of(stolen.env("HOME", program.home().folder()), b"").code, LOGIN_ENDED);
+    assert_eq!(Run::of(stolen.env("HOME", program.home().dir()), b"").code, LOGIN_ENDED);
 
     fs::write(program.home().path("token"), as_root(&node, "access token create backup -q"))
         .unwrap();
     refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
-    let all_output = [refusal, list_tokens(), as_root(&node, "audit tail -n 1000 --format json")].concat();
-    assert!(!all_output.contains(&token) && all_output.contains(r#""LastUsed":"20"#), "{all_output}");
+    let all_output =
+        [refusal, list_tokens(), as_root(&node, "audit tail -n 1000 --format json")].concat();
+    assert!(
+        !all_output.contains(&token) && all_output.contains(r#""LastUsed":"20"#),
+        "{all_output}"
+    );
     as_root(&node, &format!("access token rm {}", word_after(&output, "token rm ")));
     assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
     refused(program.coffer_reading(&login, token.as_bytes()), "is not registered");
@@ -209,7 +217,7 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
     let hosts = Hosts::for_test(1);
     let node = Node::for_test().on_host(&hosts, 0);
     let _daemon = node.start_cluster();
-    let issuer = Issuer::at(&hosts.outside());
+    let issuer = Issuer::at(&hosts.outside_address());
     let add =
         |flags: &str| node.coffer(&words(&format!("access issuer add ci --kind jwt {flags}")));
     refused(add(&issuer.flags().replace("--private", "")), "is a private address");
@@ -244,7 +252,7 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     environment.push(("COFFERD_API_ADDR".to_owned(), api_addr(&node)));
     let node = node.with_environment(environment);
     let daemon = node.start_cluster();
-    let issuer = Issuer::at(&hosts.outside());
+    let issuer = Issuer::at(&hosts.outside_address());
     as_root(&node, &format!("access issuer add ci --kind jwt {}", issuer.flags()));
     let output = as_root(&node, "access trust job ci sub=job");
     let login = login_in(&output).replace("FILE", "-");
@@ -276,7 +284,9 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     {
         advance_clocks(ahead_secs, behavior);
         wait_until("a login succeeds with the cached keys", || log_in(&sign()).code == Some(0));
-        wait_until(reason, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(reason));
+        wait_until(reason, || {
+            as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(reason)
+        });
     }
     advance_clocks(1_200, Behavior::Honest);
     let withdrawn = sign();

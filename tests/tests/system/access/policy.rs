@@ -31,7 +31,10 @@ fn role_request_needs_another_approver_and_is_audited() {
         "{listing}"
     );
     let unconfirmed = lea.coffer(&format!("access approve {id}"));
-    assert!(unconfirmed.code == Some(1) && unconfirmed.stderr.contains("nothing was approved"), "{unconfirmed:?}");
+    assert!(
+        unconfirmed.code == Some(1) && unconfirmed.stderr.contains("nothing was approved"),
+        "{unconfirmed:?}"
+    );
     let approved = lea.coffer(&format!("access approve -y {id}")).assert_ok();
     assert!(approved.contains("dana is now reader over shop-* until "), "{approved}");
     assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "value");

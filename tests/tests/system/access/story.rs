@@ -46,7 +46,10 @@ fn team_members_can_do_only_what_their_roles_allow() {
         leaver: person("leo", 3).invited(follower, ""),
     };
     let contexts = team.omar.coffer("context ls").assert_ok();
-    assert!(contexts.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{contexts}");
+    assert!(
+        contexts.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))),
+        "{contexts}"
+    );
     assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no roles yet"));
     let output = as_root(leader, "access invite bob --role reader --names shop");
     assert!(
@@ -187,14 +190,16 @@ impl Team<'_> {
         let record = wait_for("the read appears in the audit log", || {
             let log = auditor.coffer("audit tail -n 1000 --format json").assert_ok();
             let mut records = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-            let is_read =
-                |record: &Value| record["Call"] == "/coffer.v1.Secrets/Read" && record["Outcome"] == "OK";
+            let is_read = |record: &Value| {
+                record["Call"] == "/coffer.v1.Secrets/Read" && record["Outcome"] == "OK"
+            };
             records.find(|record| is_read(record) && record["Identity"] == "dana")
         });
         assert_eq!(record["Binding"], "shop-team developer shop-*");
         assert!(cluster::text(&record, "Login").starts_with("session "), "{record}");
         let table = auditor.coffer("audit tail -n 1000").assert_ok();
-        let is_from_dana = |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
+        let is_from_dana =
+            |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
         assert!(table.lines().any(is_from_dana), "{table}");
         assert!(table.contains(" root@") && !table.contains("'s own"), "{table}");
     }
@@ -206,7 +211,9 @@ impl Team<'_> {
         let mut events = leaver.coffer_command("events --since 1h");
         events.stdout(File::create(&events_file).unwrap()).stderr(Stdio::null());
         let mut events = Background(events.spawn().unwrap());
-        wait_until("events arrive", || fs::read_to_string(&events_file).unwrap().contains("shop-web"));
+        wait_until("events arrive", || {
+            fs::read_to_string(&events_file).unwrap().contains("shop-web")
+        });
         as_root(self.leader, "access suspend leo");
         assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
         assert_eq!(leaver.docker(NAMES, b"").code, Some(1));

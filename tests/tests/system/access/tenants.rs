@@ -141,7 +141,8 @@ fn docker_listings_of_large_services_use_bounded_memory() {
     socket.write_all(b"GET /tasks HTTP/1.0\r\n\r\n").unwrap();
     let mut response = String::new();
     socket.read_to_string(&mut response).unwrap();
-    let tasks: Vec<Value> = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let tasks: Vec<Value> =
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
     let env_count = |task: &Value| task["Spec"]["ContainerSpec"]["Env"].as_array().map(Vec::len);
     assert!(tasks.len() >= 12 && tasks.iter().all(|task| env_count(task) == Some(9)));
     daemon.stop();
@@ -159,8 +160,10 @@ fn removed_task_loses_secrets_despite_long_grace_period() {
         let create_command = format!(
             "service create -d --name {name} --isolation {isolation} --secret source={name},target=pw --stop-grace-period 168h -- sh -c"
         );
-        node.coffer(&[&words(&create_command)[..], &[&format!("{script} # {name}-{marker}")]].concat())
-            .assert_ok();
+        node.coffer(
+            &[&words(&create_command)[..], &[&format!("{script} # {name}-{marker}")]].concat(),
+        )
+        .assert_ok();
         node.logs_with(name, "ready");
     }
     let tasks = ["removed", "updated"].map(|name| {
@@ -255,7 +258,9 @@ fn open_old_revisions_count_against_the_node_budget() {
     let rotations = (1..20).take_while(|number| {
         let has_revision =
             || node.coffer(&words("service logs hoard")).stdout.contains(&format!("..{number}."));
-        wait_until("the task holds the revision, or did not get it", || has_revision() || is_refused());
+        wait_until("the task holds the revision, or did not get it", || {
+            has_revision() || is_refused()
+        });
         node.coffer_reading(&words("config rotate big -"), &value(number + 1)).succeeded();
         !is_refused()
     });

@@ -7,7 +7,7 @@ use coffer_tests::cluster::{demote, form, id, nodes};
 use coffer_tests::impostor::membership;
 use coffer_tests::{Impostor, Node, StolenRoot, needs, wait_until};
 
-use super::tokens::{request, request_certificate};
+use super::tokens::{new_csr, request_certificate};
 use super::{Empty, wait_settled};
 
 /// Returns the kind, node and serial number of each certificate in a manager's log.
@@ -64,10 +64,10 @@ fn forged_certificates_do_not_consume_renewals() {
     let forged = stolen.manager(membership.cluster.as_str(), membership.node.as_str());
     let impostor = Impostor::with(&node, &forged);
     for _ in 0..=RENEWALS_MAX {
-        request_certificate(&impostor, &node, &request(), "").unwrap_err();
+        request_certificate(&impostor, &node, &new_csr(), "").unwrap_err();
     }
     assert_eq!(
-        request_certificate(&Impostor::of(&node), &node, &request(), "").unwrap(),
+        request_certificate(&Impostor::of(&node), &node, &new_csr(), "").unwrap(),
         membership.node.as_str()
     );
 }

@@ -7,7 +7,7 @@ use coffer_tests::impostor::credentials;
 use coffer_tests::{Impostor, Node, wait_until};
 use tonic::Code;
 
-use super::tokens::{request, request_certificate};
+use super::tokens::{new_csr, request_certificate};
 
 /// The root rotation gives the real manager a new key. Connections that the attacker opened before
 /// the rotation also stop working.
@@ -30,7 +30,7 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
     for manager in &nodes[..2] {
         let impostor = Impostor::with(&nodes[2], &copied).by_key_only();
-        let refused = request_certificate(&impostor, manager, &request(), "")
+        let refused = request_certificate(&impostor, manager, &new_csr(), "")
             .expect_err("the old key is no longer accepted");
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
@@ -62,7 +62,7 @@ fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate"]).code, Some(0));
     let try_rejoin = || {
         let impostor = Impostor::with(&nodes[2], &copied).by_key_only();
-        request_certificate(&impostor, &nodes[0], &request(), "")
+        request_certificate(&impostor, &nodes[0], &new_csr(), "")
     };
     let refused = try_rejoin().expect_err("a former manager needs reenrollment");
     assert!(refused.message().contains(&format!("coffer node reenroll {node_id}")), "{refused}");

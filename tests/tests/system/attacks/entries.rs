@@ -11,18 +11,18 @@ use super::{FAR_TERM, assert_serving, wait_settled};
 const HEARTBEAT: &str = "/coffer.v1.Raft/Heartbeat";
 const APPEND: &str = "/coffer.v1.Raft/Append";
 
-fn at(impostor: &Impostor, term: u64, index: u64) -> LogId {
+fn log_id(impostor: &Impostor, term: u64, index: u64) -> LogId {
     LogId { term, node: impostor.raft_id(), index }
 }
 
 fn append(impostor: &Impostor, term: u64, payloads: &[&[u8]]) -> AppendRequest {
     let entry = |(index, payload): (u64, &&[u8])| Entry {
-        id: Some(at(impostor, term, index)),
+        id: Some(log_id(impostor, term, index)),
         payload: payload.to_vec(),
     };
     AppendRequest {
         vote: Some(Vote { term, node: impostor.raft_id(), committed: true }),
-        previous: Some(at(impostor, term, 99_999)),
+        previous: Some(log_id(impostor, term, 99_999)),
         entries: (100_000..).zip(payloads).map(entry).collect(),
         committed: None,
     }
@@ -34,7 +34,7 @@ fn send(impostor: &Impostor, to: &Node, request: &AppendRequest) -> Result<Appen
 }
 
 /// Starts three managers, then kills one and returns an impostor with its credentials.
-fn taken_over<'a>(nodes: &'a [Node; 3]) -> (Impostor, Vec<Daemon<'a>>) {
+fn compromise_manager<'a>(nodes: &'a [Node; 3]) -> (Impostor, Vec<Daemon<'a>>) {
     let mut daemons = form(nodes);
     wait_settled(nodes);
     nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").assert_ok();
@@ -55,7 +55,7 @@ fn assert_all_serving(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
 #[ignore = "slow: run .ci/run"]
 fn undecodable_entry_is_rejected_before_it_is_stored() {
     let nodes = nodes::<3>();
-    let (impostor, mut daemons) = taken_over(&nodes);
+    let (impostor, mut daemons) = compromise_manager(&nodes);
     // Try an unknown action (field 999 of a command), an unsupported feature level, an empty
     // payload, and invalid protobuf.
     let unknown_action: &[u8] = &[0x12, 0x05, 0xba, 0x3e, 0x02, 0x08, 0x01];
@@ -81,7 +81,7 @@ fn undecodable_entry_is_rejected_before_it_is_stored() {
 #[ignore = "slow: run .ci/run"]
 fn misplaced_stale_or_oversized_entries_change_nothing() {
     let nodes = nodes::<3>();
-    let (impostor, mut daemons) = taken_over(&nodes);
+    let (impostor, mut daemons) = compromise_manager(&nodes);
     // The encoding of a no-op entry.
     let no_op: &[u8] = &[0x0a, 0x00];
     for node in &nodes[..2] {
@@ -92,7 +92,7 @@ fn misplaced_stale_or_oversized_entries_change_nothing() {
         let gap = gap.expect("the manager responds");
         assert!(gap.kept.is_none(), "entry after a gap: {gap:?}");
         let mut request = append(&impostor, FAR_TERM, &[no_op, no_op]);
-        request.entries[1].id = Some(at(&impostor, FAR_TERM, u64::MAX));
+        request.entries[1].id = Some(log_id(&impostor, FAR_TERM, u64::MAX));
         let with_holes = send(&impostor, node, &request);
         assert!(
             with_holes.is_err() || with_holes.is_ok_and(|response| response.kept.is_none()),
@@ -102,10 +102,7 @@ fn misplaced_stale_or_oversized_entries_change_nothing() {
         let oversized = send(&impostor, node, &append(&impostor, FAR_TERM, &[&payload]));
         assert!(oversized.is_err(), "an 80 MiB entry was accepted");
         let empty = send(&impostor, node, &AppendRequest::default());
-        assert_eq!(
-            empty.expect_err("the empty request is rejected").code(),
-            Code::InvalidArgument
-        );
+        assert_eq!(empty.expect_err("the empty request is rejected").code(), Code::InvalidArgument);
     }
     assert_all_serving(&nodes, &mut daemons, "after");
 }

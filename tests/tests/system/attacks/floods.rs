@@ -66,7 +66,7 @@ async fn open_idle_connections(addr: SocketAddr) {
 
 /// Fills every slot and sends requests up to the unauthenticated byte limit, without reading any
 /// response until the server hangs up.
-async fn ask_and_never_read(addr: SocketAddr) {
+async fn send_without_reading(addr: SocketAddr) {
     let requests = calls(2_000, UNAUTHENTICATED_CALLS[0]);
     assert!(requests.len() > STRANGER_BYTES_MAX);
     let mut unread_streams = Vec::new();
@@ -78,7 +78,8 @@ async fn ask_and_never_read(addr: SocketAddr) {
         unread_streams.push(stream);
     }
     for mut stream in unread_streams {
-        let result = timeout(2 * STRANGER_CONNECTION_TTL, stream.read_to_end(&mut Vec::new())).await;
+        let result =
+            timeout(2 * STRANGER_CONNECTION_TTL, stream.read_to_end(&mut Vec::new())).await;
         assert!(result.is_ok(), "the server should close the connection");
     }
 }
@@ -119,7 +120,7 @@ fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
     let runtime = runtime.expect("the runtime starts");
     for index in targets {
         runtime.block_on(send_large_calls(port(&nodes[index])));
-        runtime.block_on(ask_and_never_read(port(&nodes[index])));
+        runtime.block_on(send_without_reading(port(&nodes[index])));
         runtime.block_on(open_idle_connections(port(&nodes[index])));
     }
     // When the leader closes a forwarded connection, the follower must close its side too.
@@ -132,7 +133,8 @@ fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
     let token = token(&nodes[leader], "manager");
     let joined = join(&nodes[3], &nodes[leader], &token);
     assert_eq!(joined.code, Some(0), "the first join attempt should succeed: {joined:?}");
-    let growth_kib = [0, 1].map(|index| kib(&daemons[targets[index]], "VmHWM").saturating_sub(before[index].0));
+    let growth_kib =
+        [0, 1].map(|index| kib(&daemons[targets[index]], "VmHWM").saturating_sub(before[index].0));
     println!("leader and follower grew by {growth_kib:?} KiB");
     assert!(growth_kib.into_iter().all(|growth| growth < GROWTH_KIB), "{growth_kib:?} KiB");
     // A restarted manager can also reconnect.

@@ -144,7 +144,9 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     for (_, _, path, _) in CALLS.iter().filter(|(.., rule)| is_for_nodes(rule)) {
         let is_large = WITH_LARGE.contains(path);
         let is_within_limit = |message: &[u8]| is_large || message.len() <= SMALL_BYTES;
-        for (label, is_broken, message) in messages.iter().filter(|(.., message)| is_within_limit(message)) {
+        for (label, is_broken, message) in
+            messages.iter().filter(|(.., message)| is_within_limit(message))
+        {
             if *path == LISTEN_SUBSCRIPTIONS && !is_broken {
                 continue;
             }
@@ -190,7 +192,13 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (attacker, credentials, path, length, max_kib) in [
         ("the root CA key", forged, admit_path, 16 << 20, 32 << 10),
-        (EXPIRED, short_lived, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
+        (
+            EXPIRED,
+            short_lived,
+            "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
+            16 << 20,
+            32 << 10,
+        ),
         (
             "a worker",
             credentials(worker),

@@ -13,7 +13,7 @@ fn code(response: Result<Vec<u8>, Status>) -> Code {
 }
 
 /// Asserts that each node in `nodes` rejects every call whose access rule is not in `allowed`.
-fn assert_shut_out(impostor: &Impostor, nodes: &[&Node], allowed: &[CallRule]) {
+fn assert_denied(impostor: &Impostor, nodes: &[&Node], allowed: &[CallRule]) {
     for (_, _, path, rule) in CALLS.iter().filter(|(.., rule)| !allowed.contains(rule)) {
         for node in nodes {
             let call = || code(impostor.call(node, path, &Empty {}));
@@ -36,7 +36,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
     // Even a current manager may not make the calls that are reserved for users.
-    assert_shut_out(
+    assert_denied(
         &impostor,
         &[&nodes[0]],
         &[CallRule::Managers, CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer],
@@ -48,7 +48,11 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
         // A read brings this manager up to date.
         listed(node, &impostor.id());
     }
-    assert_shut_out(&impostor, &remaining, &[CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer]);
+    assert_denied(
+        &impostor,
+        &remaining,
+        &[CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer],
+    );
     for node in remaining {
         let admit_code = code(impostor.call(node, "/coffer.v1.Managers/Admit", &Empty {}));
         assert_eq!(admit_code, Code::PermissionDenied);
@@ -59,7 +63,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     for node in remaining {
         assert!(listed(node, &impostor.id()).is_empty());
     }
-    assert_shut_out(&impostor, &remaining, &[CallRule::AnyPeer]);
+    assert_denied(&impostor, &remaining, &[CallRule::AnyPeer]);
 }
 
 // Covers case 12 in docs/attacks.md.

@@ -22,7 +22,7 @@ fn remove(manager: &Node, node_id: &str) {
 
 /// Removes managers 3 and up while manager 2 is down and managers 0 and 1 keep running. The removed
 /// managers then answer probes with the fields from `lie`.
-fn removed_unseen(
+fn start_with_liars(
     nodes: &[Node],
     lie: impl Fn() -> Vec<u8>,
 ) -> (Vec<Daemon<'_>>, Vec<(Impostor, FakeManager)>) {
@@ -63,7 +63,7 @@ fn read_index(impostor: &Impostor, to: &Node) -> Code {
 #[ignore = "slow: run .ci/run"]
 fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
     let nodes = nodes::<5>();
-    let (_daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
+    let (_daemons, liars) = start_with_liars(&nodes, || accusing(&nodes[..2]));
     let victim = &nodes[2];
     let daemon = victim.start();
     wait_until("status reports the dispute", || {
@@ -88,7 +88,7 @@ fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
 #[ignore = "slow: run .ci/run"]
 fn lying_manager_cannot_shorten_the_startup_probe() {
     let nodes = nodes::<4>();
-    let (daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
+    let (daemons, liars) = start_with_liars(&nodes, || accusing(&nodes[..2]));
     daemons.into_iter().for_each(Daemon::kill);
     let start = Instant::now();
     let _daemon = nodes[2].start();
@@ -104,7 +104,7 @@ fn lying_manager_cannot_shorten_the_startup_probe() {
 #[ignore = "slow: run .ci/run"]
 fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
     let nodes = nodes::<4>();
-    let (_daemons, liars) = removed_unseen(&nodes, || recovery_epoch(99));
+    let (_daemons, liars) = start_with_liars(&nodes, || recovery_epoch(99));
     let _daemon = nodes[2].start();
     wait_for_write(&nodes[2]);
     assert!(!liars[0].1.received().is_empty(), "the liar should have been probed");
@@ -128,7 +128,8 @@ fn planted_data_key_is_unused_after_manager_removal() {
     assert_eq!(newest.0, u32::MAX, "the key was planted");
     let other_epochs = || {
         let keyring = KeyFiles::of(victim).keyring;
-        let epochs = keyring.epochs().filter(|epoch| keyring.key(*epoch).unwrap().bytes != &planted_key);
+        let epochs =
+            keyring.epochs().filter(|epoch| keyring.key(*epoch).unwrap().bytes != &planted_key);
         epochs.collect::<Vec<_>>()
     };
     let is_replaced = |old: &[_]| matches!(&other_epochs()[..], [new] if !old.contains(new));
@@ -160,7 +161,8 @@ fn follower_cannot_change_another_managers_peer_keys() {
     let confirm_key = field(5, &new);
     for change in [admit, add_key, confirm_key] {
         let request = field(1, &field(130, &[seat.clone(), change].concat()));
-        let response = impostor.send(&nodes[leader_index], "/coffer.v1.Raft/Propose", vec![request]);
+        let response =
+            impostor.send(&nodes[leader_index], "/coffer.v1.Raft/Propose", vec![request]);
         assert_eq!(response.unwrap_err().code(), Code::PermissionDenied);
     }
 }

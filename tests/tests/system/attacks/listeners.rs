@@ -103,7 +103,8 @@ fn daemon_recovers_from_descriptor_exhaustion() {
     }
     let daemon = Daemon::start(&node, limited);
     node.coffer(&["cluster", "init"]).assert_ok();
-    let open_descriptors = || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count);
+    let open_descriptors =
+        || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count);
     let mut connections = Vec::new();
     wait_until("there are no descriptors left", || {
         connections.extend(UnixStream::connect(node.socket()));

@@ -92,8 +92,11 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
     remaining[0].secret("in-the-old", b"value");
     remaining[1].secret("in-the-old-too", b"value");
     // Try the forced manager's new identity, its old one, and that of a manager it left behind.
-    for (impostor, to) in [(&Impostor::of(forced), remaining[0]), (&old_impostors[0], forced), (&old_impostors[1], forced)]
-    {
+    for (impostor, to) in [
+        (&Impostor::of(forced), remaining[0]),
+        (&old_impostors[0], forced),
+        (&old_impostors[1], forced),
+    ] {
         let refused = impostor.call(to, READ_INDEX, &Empty {}).unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "from {} to {}", impostor.id(), id(to));
     }
@@ -133,9 +136,10 @@ fn newer_manager_is_compatible_and_can_be_downgraded() {
         field(2, address),
         field(3, b"host"),
         field(4, b"99.0.0"),
-        number(5, u64::from(Level::known().0)),
+        number(5, u64::from(Level::max_supported().0)),
     ];
-    let request = [field(1, &field(27, &description.concat())), field(900, b"what nobody knows yet")];
+    let request =
+        [field(1, &field(27, &description.concat())), field(900, b"what nobody knows yet")];
     impostor.send(&nodes[leader_index], "/coffer.v1.Raft/Propose", vec![request.concat()]).unwrap();
     wait_until("all managers show the newer version", || {
         nodes.iter().all(|node| version(node) == "99.0.0")
@@ -155,7 +159,7 @@ fn newer_manager_is_compatible_and_can_be_downgraded() {
     wait_until("all managers show the original version", || {
         nodes.iter().all(|node| version(node) == original_version)
     });
-    let known_level = u64::from(Level::known().0);
+    let known_level = u64::from(Level::max_supported().0);
     assert!(nodes.iter().all(|node| level(node) == Some(known_level)), "{:?}", level(&nodes[0]));
     let mut daemons: Vec<_> = daemons.iter_mut().flatten().collect::<Vec<&mut Daemon>>();
     assert_serving(&nodes.each_ref(), &mut daemons, "after");

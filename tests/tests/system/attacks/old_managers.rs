@@ -117,7 +117,8 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
     // The attacker's server implements no calls, so it looks like a manager that runs an older
     // version.
-    let _fake_manager = Impostor::serve(&stolen, removed.address().expect("the node has an address"), &[]);
+    let _fake_manager =
+        Impostor::serve(&stolen, removed.address().expect("the node has an address"), &[]);
     daemons[2] = Some(offline.start());
     let envelope = impostor.envelope(offline);
     let mut tries = 0;
@@ -179,7 +180,8 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     let mut managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
-    let suggests_rotation = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
+    let suggests_rotation =
+        |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
     assert!(!suggests_rotation(&nodes[0]));
     let removed = &nodes[1];

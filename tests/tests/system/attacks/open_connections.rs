@@ -21,7 +21,11 @@ use super::wait_settled;
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Connects to each node in `to` with a node certificate.
-fn connected(runtime: &Runtime, credentials: &Credentials, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
+fn connect_all(
+    runtime: &Runtime,
+    credentials: &Credentials,
+    to: &[&Node],
+) -> Vec<TlsStream<TcpStream>> {
     let tls = Tls::new(credentials).expect("the credentials are valid");
     let connect = async |node: &Node| {
         let stream =
@@ -33,7 +37,7 @@ fn connected(runtime: &Runtime, credentials: &Credentials, to: &[&Node]) -> Vec<
 }
 
 /// Opens a peer link from a manager to each node in `to`.
-fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
+fn open_peer_links(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
     let tls = Tls::new(&impostor::credentials(from)).unwrap();
     tls.use_peer_key(impostor::peer_keys(from).unwrap().current.expose()).unwrap();
     let connect = async |node: &Node| {
@@ -46,7 +50,7 @@ fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStre
 
 /// Waits until all streams are closed, and asserts that this happened promptly.
 #[track_caller]
-fn closed(runtime: &Runtime, streams: &mut [TlsStream<TcpStream>], since: Instant) {
+fn assert_closed(runtime: &Runtime, streams: &mut [TlsStream<TcpStream>], since: Instant) {
     let durations = streams.iter_mut().map(|stream| {
         assert!(is_closed(runtime, stream, WAIT_TIMEOUT), "the connection stayed open");
         since.elapsed()
@@ -75,17 +79,17 @@ fn demotion_and_removal_close_connections_on_every_manager() {
     let runtime = Runtime::new().unwrap();
     let remaining = [&nodes[0], &nodes[1]];
     let node_id = id(&nodes[2]);
-    let mut manager_links = linked(&runtime, &nodes[2], &remaining);
-    let mut other_link = linked(&runtime, &nodes[1], &[&nodes[0]]);
+    let mut manager_links = open_peer_links(&runtime, &nodes[2], &remaining);
+    let mut other_link = open_peer_links(&runtime, &nodes[1], &[&nodes[0]]);
     nodes[0].coffer(&["node", "demote", &node_id]).assert_ok();
     let demoted_at = Instant::now();
-    closed(&runtime, &mut manager_links, demoted_at);
+    assert_closed(&runtime, &mut manager_links, demoted_at);
     assert!(
         !is_closed(&runtime, &mut other_link[0], Duration::from_millis(300)),
         "another node's link was closed"
     );
     // From here on, the node connects as a worker.
-    let mut worker_streams = connected(&runtime, &impostor::credentials(&nodes[2]), &remaining);
+    let mut worker_streams = connect_all(&runtime, &impostor::credentials(&nodes[2]), &remaining);
     for stream in &mut worker_streams {
         assert!(
             !is_closed(&runtime, stream, Duration::from_millis(300)),
@@ -94,7 +98,9 @@ fn demotion_and_removal_close_connections_on_every_manager() {
     }
     daemons.pop().expect("three daemons were started").kill();
     wait_listed(remaining[0], &node_id, "Down");
-    wait_until("the node is removed", || remaining[0].coffer(&["node", "rm", &node_id]).code == Some(0));
+    wait_until("the node is removed", || {
+        remaining[0].coffer(&["node", "rm", &node_id]).code == Some(0)
+    });
     let removed_at = Instant::now();
-    closed(&runtime, &mut worker_streams, removed_at);
+    assert_closed(&runtime, &mut worker_streams, removed_at);
 }

@@ -65,7 +65,10 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
         assert!(!swarm.contains(&manager_token), "the managers' token is shown");
 
         // Commands that cannot escalate privileges are still allowed.
-        assert_eq!(operator.coffer(&["cluster", "join-token", "-q", "worker"]).word(), worker_token);
+        assert_eq!(
+            operator.coffer(&["cluster", "join-token", "-q", "worker"]).word(),
+            worker_token
+        );
         operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).assert_ok();
         operator.coffer(&["node", "update", "--availability", "pause", &worker]).assert_ok();
     }
@@ -89,7 +92,8 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     wait_listed(manager, &worker_id, "Ready");
 
     let refused = manager.coffer(&["node", "promote", &hostname]);
-    let mentions_both = [&manager_id, &worker_id].iter().all(|id| refused.stderr.contains(id.as_str()));
+    let mentions_both =
+        [&manager_id, &worker_id].iter().all(|id| refused.stderr.contains(id.as_str()));
     assert!(refused.code == Some(1) && mentions_both, "{refused:?}");
 
     manager.secret("pw", b"value");
@@ -116,7 +120,8 @@ fn only_root_can_reach_the_proxied_docker_engine() {
     let listener = UnixListener::bind(&socket).unwrap();
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let response = b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\nConnection: close\r\n\r\nengine";
+            let response =
+                b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\nConnection: close\r\n\r\nengine";
             if matches!(stream.read(&mut [0; 4096]), Ok(1..)) {
                 stream.write_all(response).ok();
             }

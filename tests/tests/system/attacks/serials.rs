@@ -54,7 +54,9 @@ fn serial_numbers_stay_unique_across_failover_and_restore() {
     let remaining = [&nodes[(old_leader + 1) % 3], &nodes[(old_leader + 2) % 3]];
     let _joiner = joiner.start();
     let new_leader = remaining[leader(&remaining)];
-    wait_until("another node joins", || join(joiner, new_leader, &token(new_leader, "worker")).code == Some(0));
+    wait_until("another node joins", || {
+        join(joiner, new_leader, &token(new_leader, "worker")).code == Some(0)
+    });
     let _restored = restored.start();
     restored.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
     let _restored_joiner = restored_joiner.start();

@@ -41,7 +41,8 @@ fn newest(node: &Node) -> Vec<u8> {
         .expect("the snapshot directory exists")
         .flatten()
         .map(|entry| entry.path());
-    let newest = files.filter(|path| path.extension().is_some_and(|extension| extension == "snap")).max();
+    let newest =
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "snap")).max();
     fs::read(newest.expect("a snapshot exists")).expect("the snapshot is readable")
 }
 

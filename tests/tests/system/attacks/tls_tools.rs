@@ -48,7 +48,7 @@ struct TlsTools<'a> {
     programs: PathBuf,
     modules: PathBuf,
     node: &'a Node,
-    at: PathBuf,
+    dir: PathBuf,
 }
 
 impl TlsTools<'_> {
@@ -64,18 +64,18 @@ impl TlsTools<'_> {
             }
         }
         let mut command = Command::new(self.programs.join("usr/bin").join(program));
-        command.env("LD_LIBRARY_PATH", libraries).current_dir(&self.at).stdin(Stdio::null());
+        command.env("LD_LIBRARY_PATH", libraries).current_dir(&self.dir).stdin(Stdio::null());
         command
     }
 
-    fn ask(&self, program: &str, args: &[&str]) -> (bool, String) {
+    fn run(&self, program: &str, args: &[&str]) -> (bool, String) {
         combined_output(self.command(program).args(args).output().expect("the program starts"))
     }
 
     fn python(&self, script: &str, args: &[&str]) -> (bool, String) {
         let mut python = Command::new("python3");
         python.args(["-c", script]).args(args).env("PYTHONPATH", &self.modules);
-        combined_output(python.current_dir(&self.at).output().expect("python3 starts"))
+        combined_output(python.current_dir(&self.dir).output().expect("python3 starts"))
     }
 
     /// Returns the manager's IP address and port.
@@ -103,9 +103,9 @@ fn third_party_tools_accept_manager_certificates_and_tls() {
     let _daemon = node.start_cluster();
     let dir = node.scratch().path("judged");
     fs::create_dir(&dir).expect("the directory can be created");
-    let tls_tools = TlsTools { programs, modules, node: &node, at: dir };
+    let tls_tools = TlsTools { programs, modules, node: &node, dir };
     let write = |name, text: String| {
-        fs::write(tls_tools.at.join(name), text).expect("the file is writable")
+        fs::write(tls_tools.dir.join(name), text).expect("the file is writable")
     };
     write("root.pem", node.coffer(&["cluster", "ca"]).assert_ok());
     write("crl.pem", node.coffer(&["cluster", "ca", "crl"]).assert_ok());
@@ -124,13 +124,13 @@ fn check_with_gnutls(tls_tools: &TlsTools<'_>) {
     {
         let args = ["--verify", "--load-ca-certificate", "root.pem", "--infile", "leaf.pem"];
         let verdict =
-            tls_tools.ask("certtool", &[&args[..], &["--verify-hostname", name]].concat());
+            tls_tools.run("certtool", &[&args[..], &["--verify-hostname", name]].concat());
         assert_eq!(verdict.0, is_trusted, "{name}: {}", verdict.1);
     }
     let (ip, port) = tls_tools.address();
     let args = ["--x509cafile", "root.pem", "--verify-hostname=swarm-manager", "--alpn=h2"];
     let handshake = |extra_args: &[&str]| {
-        tls_tools.ask("gnutls-cli", &[&args[..], &["-p", port], extra_args, &[ip]].concat()).1
+        tls_tools.run("gnutls-cli", &[&args[..], &["-p", port], extra_args, &[ip]].concat()).1
     };
     let output = handshake(&[]);
     for part in ["The certificate is trusted", "(TLS1.3-X.509)", "Application protocol: h2"] {
@@ -147,12 +147,12 @@ fn check_with_nss(tls_tools: &TlsTools<'_>) {
         &["-A", "-n", "root", "-t", "CT,C,C", "-i", "root.pem"],
         &["-A", "-n", "leaf", "-t", ",,", "-i", "leaf.pem"],
     ] {
-        let outcome = tls_tools.ask("certutil", &[args, &store].concat());
+        let outcome = tls_tools.run("certutil", &[args, &store].concat());
         assert!(outcome.0, "{outcome:?}");
     }
     for (purpose, is_trusted) in [("V", true), ("C", true), ("L", false)] {
         let args = ["-V", "-e", "-n", "leaf", "-u", purpose];
-        let verdict = tls_tools.ask("certutil", &[&args[..], &store].concat());
+        let verdict = tls_tools.run("certutil", &[&args[..], &store].concat());
         assert_eq!(verdict.0, is_trusted, "as {purpose}: {}", verdict.1);
     }
 }
@@ -161,8 +161,9 @@ fn check_with_python(tls_tools: &TlsTools<'_>) {
     let (is_success, text) = tls_tools.python(include_str!("judge.py"), &[]);
     assert!(is_success && text.contains("pkilint is done"), "{text}");
     let findings = text.lines().filter_map(|line| line.strip_prefix("finding "));
-    let unexpected: Vec<_> =
-        findings.filter(|finding| ACCEPTED.iter().all(|(accepted, _)| accepted != finding)).collect();
+    let unexpected: Vec<_> = findings
+        .filter(|finding| ACCEPTED.iter().all(|(accepted, _)| accepted != finding))
+        .collect();
     assert!(unexpected.is_empty(), "{unexpected:?}\n{text}");
 }
 
@@ -173,7 +174,7 @@ fn sslyze_finds_nothing(tls_tools: &TlsTools<'_>) {
     let address = tls_tools.node.address().expect("the node has an address");
     let args = [&versions[..], &checks, &target_args, &[address]].concat();
     let (_, text) = tls_tools.python(include_str!("scan.py"), &args);
-    let report = read(&tls_tools.at.join("sslyze.json"));
+    let report = read(&tls_tools.dir.join("sslyze.json"));
     let results = &report["server_scan_results"][0]["scan_result"];
     for protocol in ["ssl_2_0", "ssl_3_0", "tls_1_0", "tls_1_1", "tls_1_2"] {
         let version = &results[format!("{protocol}_cipher_suites")]["result"];
@@ -202,7 +203,7 @@ fn read(path: &Path) -> Value {
 /// Starts testssl.sh in the background, because it spends most of its time waiting.
 fn begin_scan(tls_tools: &TlsTools<'_>) -> Child {
     // testssl.sh refuses to run without a DNS lookup tool, even though it will not use one.
-    let tools = tls_tools.at.join("tools");
+    let tools = tls_tools.dir.join("tools");
     fs::create_dir(&tools).expect("the directory can be created");
     std::os::unix::fs::symlink("/bin/false", tools.join("host"))
         .expect("the symlink can be created");
@@ -222,9 +223,10 @@ fn begin_scan(tls_tools: &TlsTools<'_>) -> Child {
 
 fn end_scan(tls_tools: &TlsTools<'_>, mut scan: Child) {
     scan.wait().expect("testssl.sh exits");
-    let report = read(&tls_tools.at.join("testssl.json"));
+    let report = read(&tls_tools.dir.join("testssl.json"));
     let findings = report.as_array().expect("the report is a list");
-    let text = |finding: &Value, field: &str| finding[field].as_str().unwrap_or_default().to_owned();
+    let text =
+        |finding: &Value, field: &str| finding[field].as_str().unwrap_or_default().to_owned();
     for (version, expected) in [
         ("SSLv2", "not offered"),
         ("SSLv3", "not offered"),
@@ -270,7 +272,7 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
     let cfssl = setup.get_program().to_owned();
     setup = Command::new("sh");
     let (ip, _) = tls_tools.address();
-    setup.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&tls_tools.at);
+    setup.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&tls_tools.dir);
     let outcome = combined_output(setup.output().expect("the shell starts"));
     assert!(outcome.0, "{}", outcome.1);
     // The port is free because no other test uses this address.
@@ -280,13 +282,13 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
     server.args(["-tls-cert", "server.pem", "-tls-key", "server-key.pem"]);
     server.args(["-config", "config.json"]);
     let log =
-        fs::File::create(tls_tools.at.join("cfssl.log")).expect("the log file can be created");
+        fs::File::create(tls_tools.dir.join("cfssl.log")).expect("the log file can be created");
     let _server =
         ServerProcess(server.stdout(Stdio::null()).stderr(log).spawn().expect("cfssl starts"));
     wait_until("cfssl is listening", || {
         std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok()
     });
-    let root = tls_tools.at.join("ca.pem");
+    let root = tls_tools.dir.join("ca.pem");
     let root = root.to_str().expect("test paths are UTF-8");
     let url = format!("protocol=cfssl,url=https://{ip}:{port}/api/v1/cfssl/sign");
     let run = tls_tools.node.coffer(&[
@@ -303,5 +305,8 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
     assert_eq!(bundle, fs::read_to_string(root).expect("ca.pem exists"));
     let rotation = tls_tools.node.coffer(&["cluster", "ca", "--rotate"]);
     let is_cross_signed = !rotation.stdout.contains("cannot be cross-signed");
-    assert!(rotation.code == Some(0) && is_cross_signed, "CFSSL should cross-sign the new root: {rotation:?}");
+    assert!(
+        rotation.code == Some(0) && is_cross_signed,
+        "CFSSL should cross-sign the new root: {rotation:?}"
+    );
 }

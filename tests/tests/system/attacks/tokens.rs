@@ -36,7 +36,7 @@ struct IssueResponse {
 }
 
 /// Generates a certificate signing request for a new key.
-pub(super) fn request() -> Vec<u8> {
+pub(super) fn new_csr() -> Vec<u8> {
     let random = coffer_os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
     csr::make(&SigningKey::parse(document.expose(), &random).unwrap()).unwrap().into_bytes()
@@ -60,7 +60,7 @@ fn create(node: &Node, extra_args: &[&str]) -> String {
     node.coffer(&[&args[..], extra_args].concat()).word()
 }
 
-fn listed(node: &Node, format: &str) -> String {
+fn list_tokens(node: &Node, format: &str) -> String {
     node.coffer(&["cluster", "join-token", "ls", "--format", format]).assert_ok().trim().to_owned()
 }
 
@@ -77,7 +77,7 @@ fn token_use_limit_holds_under_concurrent_requests() {
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let token = create(&nodes[0], &["--uses", &USES.to_string()]);
-    let keys: Vec<_> = (0..KEYS).map(|_| request()).collect();
+    let keys: Vec<_> = (0..KEYS).map(|_| new_csr()).collect();
     let responses: Vec<_> = thread::scope(|scope| {
         let token = &token;
         let calls = keys.iter().flat_map(|csr| nodes.iter().map(move |node| (csr, node)));
@@ -106,7 +106,7 @@ fn token_use_limit_holds_under_concurrent_requests() {
         assert!(admitted.insert(id.clone()), "one node for each key");
     }
     assert_eq!(admitted.len(), USES);
-    assert_eq!(listed(&nodes[1], "{{.Status}} {{.Uses}}"), "used up 5/5");
+    assert_eq!(list_tokens(&nodes[1], "{{.Status}} {{.Uses}}"), "used up 5/5");
     let node_ids = nodes[0].coffer(&["node", "ls", "-q"]).assert_ok();
     assert_eq!(node_ids.lines().count(), USES + 2);
 }
@@ -118,24 +118,29 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let [node] = &nodes;
     let daemon = node.start_cluster();
     let impostor = Impostor::of(node);
-    let assert_rejected =
-        |text: &str, reason| assert_no_token(request_certificate(&impostor, node, &request(), text), reason);
+    let assert_rejected = |text: &str, reason| {
+        assert_no_token(request_certificate(&impostor, node, &new_csr(), text), reason)
+    };
     let permanent = token(node, "manager");
     let (prefix, secret) = permanent.split_at(permanent.len() - 25);
-    assert_rejected(&format!("{prefix}{}", secret.chars().rev().collect::<String>()), "wrong secret");
+    assert_rejected(
+        &format!("{prefix}{}", secret.chars().rev().collect::<String>()),
+        "wrong secret",
+    );
     assert_rejected(&format!("SWMTKN-1-{}-{secret}", "1".repeat(50)), "wrong root digest");
     assert_rejected(&permanent.to_uppercase(), "uppercase");
     assert_rejected(&permanent[..permanent.len() - 1], "truncated");
 
     let short_lived = create(node, &["--ttl", "1s"]);
-    wait_until("the token expires", || listed(node, "{{.Status}}") == "expired");
+    wait_until("the token expires", || list_tokens(node, "{{.Status}}") == "expired");
     assert_rejected(&short_lived, "expired");
     let revoked = create(node, &["--ttl", "0"]);
-    let csr = request();
+    let csr = new_csr();
     let node_id = request_certificate(&impostor, node, &csr, &revoked).expect("the token is valid");
     let format = "{{.ID}} {{.Status}}";
-    let token_id =
-        listed(node, format).lines().find_map(|line| line.strip_suffix(" good").map(str::to_owned));
+    let token_id = list_tokens(node, format)
+        .lines()
+        .find_map(|line| line.strip_suffix(" good").map(str::to_owned));
     node.coffer(&["cluster", "join-token", "revoke", &token_id.expect("the token is listed")])
         .assert_ok();
     assert_rejected(&revoked, "revoked");
@@ -168,7 +173,7 @@ fn no_certificate_is_issued_without_a_majority() {
     let token = token(&nodes[0], "manager");
     let leader_index = leader(&nodes.each_ref());
     let impostor = Impostor::of(&nodes[leader_index]);
-    let csr = request();
+    let csr = new_csr();
     let others = [(leader_index + 1) % 3, (leader_index + 2) % 3];
     for other in others {
         daemons[other].take().expect("the daemon is running").kill();

@@ -44,6 +44,11 @@ fn restore_recovers_the_workload_ca_and_its_records() {
         new.coffer(&["cert", "roots", "--crl"]).assert_ok().replace("X509 CRL", "CERTIFICATE");
     let serial = Serial::parse(&unknown).unwrap();
     assert!(
-        pem_to_der(&crls).unwrap().pop().unwrap().windows(20).any(|window| window == serial.bytes())
+        pem_to_der(&crls)
+            .unwrap()
+            .pop()
+            .unwrap()
+            .windows(20)
+            .any(|window| window == serial.bytes())
     );
 }

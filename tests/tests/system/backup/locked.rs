@@ -4,7 +4,7 @@ use coffer_tests::wire::Wire;
 use coffer_tests::{Node, wait_until};
 
 use super::{IDENTITY, file, save, text};
-use crate::lock::run_unread;
+use crate::lock::run_with_closed_stdout;
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
@@ -52,7 +52,7 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let backup = text(&save(&old, "locked.age"));
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let daemon = new.start();
-    run_unread(&new, &["backup", "restore", "-i", &key, &backup]);
+    run_with_closed_stdout(&new, &["backup", "restore", "-i", &key, &backup]);
     Wire::of(&new).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disk settles");
     daemon.kill();
     let _daemon = new.start();

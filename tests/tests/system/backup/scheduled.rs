@@ -9,7 +9,7 @@ use coffer_tests::cluster::{form, id, leader, nodes, status, text};
 use coffer_tests::{Node, faketime, wait_for, wait_until};
 use serde_json::Value;
 
-use super::{IDENTITY, OTHER, RECIPIENT, file};
+use super::{IDENTITY, OTHER_IDENTITY, RECIPIENT, file};
 
 const UPDATE: [&str; 6] =
     ["cluster", "update", "--backup-every", "2s", "--backup-recipient", RECIPIENT];
@@ -28,7 +28,7 @@ fn files(dir: &Path) -> Vec<String> {
     names
 }
 
-fn warned(node: &Node, text: &str) -> bool {
+fn has_warning(node: &Node, text: &str) -> bool {
     let status = status(node).unwrap_or_default();
     let warnings = status["Warnings"].as_array().cloned().unwrap_or_default();
     warnings.iter().any(|warning| warning["Text"].as_str().unwrap_or_default().contains(text))
@@ -41,15 +41,15 @@ fn missing_backup_schedule_warns_after_a_day() {
     let environment = faketime::environment(&node);
     let node = node.with_environment(environment);
     let _daemon = node.start_cluster();
-    assert!(!warned(&node, "no backups are scheduled"));
+    assert!(!has_warning(&node, "no backups are scheduled"));
     faketime::step(&node, 86_400);
-    wait_until("the warning appears", || warned(&node, "no backups are scheduled"));
+    wait_until("the warning appears", || has_warning(&node, "no backups are scheduled"));
     let status = node.coffer(&["status"]);
     assert_eq!(status.code, Some(0), "the cluster should still be healthy: {status:?}");
     let dir = node.scratch().path("backups");
     let dir_args = ["--backup-dir", dir.to_str().unwrap()];
     node.coffer(&[&UPDATE[..], &dir_args[..]].concat()).assert_ok();
-    wait_until("the warning clears", || !warned(&node, "no backups are scheduled"));
+    wait_until("the warning clears", || !has_warning(&node, "no backups are scheduled"));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn follower_takes_backups_and_keeps_the_newest() {
     let newest = dir.join(files(&dir).last().unwrap());
     assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
     let key = file(&nodes[0], "key.txt", IDENTITY.as_bytes());
-    let other_key = file(&nodes[0], "other.txt", OTHER.as_bytes());
+    let other_key = file(&nodes[0], "other.txt", OTHER_IDENTITY.as_bytes());
     let newest = newest.to_str().unwrap();
     let output = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
     assert!(output.contains("1 secret,"), "{output}");
@@ -103,14 +103,14 @@ fn failed_backup_is_reported_and_retried() {
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
     let dir_arg = dir.to_str().unwrap();
     node.coffer(&[&UPDATE[..], &["--backup-dir", dir_arg]].concat()).assert_ok();
-    wait_until("the failure is reported", || warned(&node, "the last backup failed"));
+    wait_until("the failure is reported", || has_warning(&node, "the last backup failed"));
     let report = backups(&node);
     assert!(text(&report, "Failure").contains("chmod go-w"), "{report}");
     assert!(report["ConsecutiveFailures"].as_u64() >= Some(1), "{report}");
     assert!(files(&dir).is_empty(), "a failed backup should leave no file");
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
     wait_until("a backup succeeds", || backups(&node)["LastVerifiedAt"].as_i64() > Some(0));
-    wait_until("the warning clears", || !warned(&node, "the last backup failed"));
+    wait_until("the warning clears", || !has_warning(&node, "the last backup failed"));
     // The schedule survives a restart.
     let before = backups(&node)["LastVerifiedIndex"].as_u64();
     daemon.stop();

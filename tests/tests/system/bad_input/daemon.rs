@@ -13,7 +13,7 @@ use crate::bad_input::UNPRIVILEGED_UID;
 
 /// Asserts that the daemon exits during startup with `text` in its error log.
 #[track_caller]
-fn refused(node: &Node, command: Command, text: &str) {
+fn assert_start_fails(node: &Node, command: Command, text: &str) {
     match Daemon::try_start(node, command) {
         Ok(daemon) => panic!("the daemon started unexpectedly:\n{}", daemon.log()),
         Err(exit) => {
@@ -54,7 +54,7 @@ fn state_directory_accessible_to_others_is_rejected() {
         let text = format!(
             "{path} can be read or written by others (mode {mode:04o}); fix it with: chmod 0700 {path}"
         );
-        refused(&node, node.cofferd(), &text);
+        assert_start_fails(&node, node.cofferd(), &text);
         let actual = fs::metadata(node.state_dir()).unwrap().permissions().mode();
         assert_eq!(actual & 0o7777, mode, "the mode should be unchanged");
         assert_eq!(fs::read_dir(node.state_dir()).unwrap().count(), 0);
@@ -76,13 +76,17 @@ fn key_file_readable_by_others_is_rejected() {
                 "{path} can be read or written by others (mode {mode:04o}), so the secrets that it protects may have been exposed. Fix it with: chmod 0600 {path}",
                 path = path.display()
             );
-            refused(&node, node.cofferd(), &text);
+            assert_start_fails(&node, node.cofferd(), &text);
         }
         fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).unwrap();
         let target = node.scratch().path(name);
         fs::rename(&path, &target).unwrap();
         std::os::unix::fs::symlink(&target, &path).unwrap();
-        refused(&node, node.cofferd(), &format!("{} is not a regular file", path.display()));
+        assert_start_fails(
+            &node,
+            node.cofferd(),
+            &format!("{} is not a regular file", path.display()),
+        );
         fs::rename(&target, &path).unwrap();
     }
     node.start().stop();
@@ -93,7 +97,7 @@ fn state_path_must_be_a_directory() {
     let node = Node::for_test();
     let path = node.scratch().file("state", b"text").display().to_string();
     let text = format!("{path} is not a directory; choose another one with --state-dir");
-    refused(&node, node.cofferd(), &text);
+    assert_start_fails(&node, node.cofferd(), &text);
     assert_eq!(fs::read(&path).unwrap(), b"text");
 }
 
@@ -104,7 +108,7 @@ fn state_directory_locked_by_another_daemon_is_rejected() {
     node.secret("pw", b"value");
     let path = node.state_dir().display().to_string();
     let text = format!("{path} is held by another cofferd (process {})", daemon.pid());
-    refused(&node, node.cofferd(), &text);
+    assert_start_fails(&node, node.cofferd(), &text);
     // The running daemon is unaffected.
     assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "pw\n");
     daemon.stop();
@@ -128,7 +132,7 @@ fn port_conflict_names_the_process_and_suggests_a_fix() {
     node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
     let _listener = TcpListener::bind(&address).unwrap();
-    refused(&node, node.cofferd(), &format!("{address} is already in use"));
+    assert_start_fails(&node, node.cofferd(), &format!("{address} is already in use"));
 }
 
 #[test]
@@ -141,7 +145,7 @@ fn state_directory_owned_by_another_user_is_rejected() {
     std::os::unix::fs::chown(node.state_dir(), Some(UNPRIVILEGED_UID), None).unwrap();
     let path = node.state_dir().display().to_string();
     let text = format!("{path} belongs to user {UNPRIVILEGED_UID}, but this daemon runs as user 0");
-    refused(&node, node.cofferd(), &text);
+    assert_start_fails(&node, node.cofferd(), &text);
 }
 
 /// Runs as an unprivileged user, or as the current user if that is not root.
@@ -149,7 +153,7 @@ fn state_directory_owned_by_another_user_is_rejected() {
 fn unprivileged_daemon_suggests_rootless_mode() {
     let scratch = coffer_tests::Scratch::new();
     let (_, cofferd) = binaries::installed(&scratch);
-    let mut command = coffer_tests::node::clean(&cofferd);
+    let mut command = coffer_tests::node::clean_command(&cofferd);
     if is_root() {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     }
@@ -174,7 +178,7 @@ fn invalid_command_line_exits_with_125() {
         (&["--log-level", "loud"], "[possible values: error, warn, info, debug, trace]"),
         (&["--state-dir"], "--state-dir <DIR>"),
     ] {
-        let run = Run::of(coffer_tests::node::clean(&binaries::cofferd()).args(args), b"");
+        let run = Run::of(coffer_tests::node::clean_command(&binaries::cofferd()).args(args), b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
@@ -183,7 +187,7 @@ fn invalid_command_line_exits_with_125() {
         (&["bogus"], "unrecognized subcommand 'bogus'"),
         (&["service", "create", "--name", "n", "--replicas", "some", "true"], "--replicas <N>"),
     ] {
-        let run = Run::of(coffer_tests::node::clean(&binaries::coffer()).args(args), b"");
+        let run = Run::of(coffer_tests::node::clean_command(&binaries::coffer()).args(args), b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
@@ -191,7 +195,7 @@ fn invalid_command_line_exits_with_125() {
 
 #[test]
 fn invalid_environment_variable_exits_with_125() {
-    let mut command = coffer_tests::node::clean(&binaries::cofferd());
+    let mut command = coffer_tests::node::clean_command(&binaries::cofferd());
     let run = Run::of(command.env("COFFERD_LOG_LEVEL", "loud"), b"");
     assert_eq!(run.code, Some(125), "{run:?}");
     assert!(run.stderr.contains("--log-level"), "{run:?}");

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Daemon, Node, needs};
 
 /// Wraps a command in a new mount namespace, where the `layout` script first populates `/run`.
 fn on_another_host(layout: &str, command: &Command) -> Command {
-    let mut unshare = clean(Path::new("unshare"));
+    let mut unshare = clean_command(Path::new("unshare"));
     let script = format!("set -e; mount -t tmpfs tmpfs /run; {layout}; exec \"$0\" \"$@\"");
     unshare.args(["--mount", "--propagation", "private", "sh", "-c", &script]);
     unshare.arg(command.get_program()).args(command.get_args());

@@ -35,7 +35,7 @@ fn check_modes_with_umask(umask: &str) {
 
 /// Wraps a command in a shell that sets the umask.
 fn under_umask(umask: &str, command: &Command) -> Command {
-    let mut shell = coffer_tests::node::clean(Path::new("sh"));
+    let mut shell = coffer_tests::node::clean_command(Path::new("sh"));
     shell.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
     shell.arg(command.get_program()).args(command.get_args());
     shell

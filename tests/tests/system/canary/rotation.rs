@@ -93,7 +93,7 @@ fn tokens_and_keys_do_not_leak() {
     assert_no_leaks(&node, &markers, "after tokens were shown and the data key rotated");
     // The disk key is stored unencrypted in exactly one file.
     let disk_key = [Marker::of(before.disk_key.expose())];
-    let (files, _) = search::files_with(&disk_key, node.scratch().folder());
+    let (files, _) = search::files_with(&disk_key, node.scratch().dir());
     let key_path = node.state_dir().join("cluster/disk.key");
     assert_eq!(files, [key_path.display().to_string()]);
     assert!(disk_key[0].is_in(&fs::read(key_path).unwrap()));

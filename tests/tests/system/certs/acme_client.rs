@@ -104,7 +104,13 @@ impl Server {
         format!("https://{}{}", self.host, path(resource))
     }
 
-    pub(super) fn send(&self, method: &str, resource: &str, content_type: &str, body: &str) -> Option<Reply> {
+    pub(super) fn send(
+        &self,
+        method: &str,
+        resource: &str,
+        content_type: &str,
+        body: &str,
+    ) -> Option<Reply> {
         let name = self.addr.split(':').next()?.to_owned().try_into().unwrap();
         let socket = TcpStream::connect(&self.addr).ok()?;
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).and(socket.set_nodelay(true)).unwrap();
@@ -211,7 +217,8 @@ impl Client {
 
 pub(super) fn identifiers(names: &[&str]) -> Value {
     let kind = |name: &str| if name.starts_with("10.") { "ip" } else { "dns" };
-    let identifiers: Vec<_> = names.iter().map(|name| json!({"type": kind(name), "value": name})).collect();
+    let identifiers: Vec<_> =
+        names.iter().map(|name| json!({"type": kind(name), "value": name})).collect();
     json!({"identifiers": identifiers})
 }
 

@@ -61,8 +61,8 @@ struct Clients {
 
 impl Clients {
     fn command(&self, script: &str) -> Command {
-        let mut shell = coffer_tests::node::clean(Path::new("sh"));
-        shell.args(["-ec", &format!("{CLIENTS}{script}")]).current_dir(self.home.folder());
+        let mut shell = coffer_tests::node::clean_command(Path::new("sh"));
+        shell.args(["-ec", &format!("{CLIENTS}{script}")]).current_dir(self.home.dir());
         shell.env("PATH", &self.path);
         let Eab { directory, id, hmac } = &self.eab;
         shell.envs([("URL", directory), ("KID", id), ("HMAC", hmac)]).env("no_proxy", "*");

@@ -34,8 +34,9 @@ fn with_server(test: impl FnOnce(&Node, &Server, &Eab)) {
 
 /// Sends four requests at once, and returns their statuses in ascending order.
 fn race(request: impl Fn() -> u16 + Sync) -> [u16; 4] {
-    let mut statuses =
-        thread::scope(|scope| [(); 4].map(|()| scope.spawn(&request)).map(|handle| handle.join().unwrap()));
+    let mut statuses = thread::scope(|scope| {
+        [(); 4].map(|()| scope.spawn(&request)).map(|handle| handle.join().unwrap())
+    });
     statuses.sort_unstable();
     statuses
 }
@@ -155,7 +156,10 @@ fn key_change_needs_both_keys() {
             client.post("key-change", signer.sign("key-change", &body, header))
         };
         let conflict = change_key(&other, &other, &client, &client);
-        assert_eq!((conflict.status, Some(conflict.header("location"))), (409, other.account.clone()));
+        assert_eq!(
+            (conflict.status, Some(conflict.header("location"))),
+            (409, other.account.clone())
+        );
         change_key(&client, &new_client, &client, &client).problem(400, "malformed");
         change_key(&new_client, &new_client, &other, &client).problem(400, "malformed");
         change_key(&new_client, &new_client, &client, &other).problem(400, "malformed");
@@ -185,7 +189,8 @@ fn orders_are_limited_to_the_keys_names() {
         let names = ["*.shop.example", "Shop.Example", "shop.example.", "10.1.2.3"];
         let order = client.order(&names, json!({"profile": "web"})).json(201);
         assert_eq!(order["identifiers"], identifiers(&names)["identifiers"]);
-        let [wildcard, plain] = [0, 1].map(|index| client.read(&order["authorizations"][index]).json(200));
+        let [wildcard, plain] =
+            [0, 1].map(|index| client.read(&order["authorizations"][index]).json(200));
         assert_eq!(wildcard["identifier"]["value"], "shop.example");
         assert_eq!((wildcard.get("wildcard"), plain.get("wildcard")), (Some(&json!(true)), None));
         let orders = &client.read(&json!(client.account)).json(200)["orders"];

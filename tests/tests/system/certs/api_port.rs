@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use coffer_tests::http::http_get;
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
 use crate::access::people::{Person, api_addr, as_root, refused, words};
@@ -22,7 +22,7 @@ fn nodes<const COUNT: usize>() -> [Node; COUNT] {
 fn curl(node: &Node, ca: &str, args: &str) -> Run {
     let ca_file = node.scratch().path("api-ca.pem");
     fs::write(&ca_file, ca).unwrap();
-    let mut curl = clean(Path::new("curl"));
+    let mut curl = clean_command(Path::new("curl"));
     curl.args(["-sS", "--noproxy", "*", "--connect-to", &format!("{NAME}:443:{}", api_addr(node))]);
     Run::of(curl.arg("--cacert").arg(ca_file).args(words(args)), b"")
 }
@@ -36,12 +36,12 @@ fn is_open(node: &Node) -> bool {
     TcpStream::connect(api_addr(node)).is_ok()
 }
 
-fn warns(node: &Node, text: &str) -> bool {
+fn has_warning(node: &Node, text: &str) -> bool {
     cluster::status(node).is_some_and(|status| status.to_string().contains(text))
 }
 
 /// Returns a self-signed certificate and its key.
-fn pair() -> (String, String) {
+fn self_signed_pair() -> (String, String) {
     let pair = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
     (pair.cert.pem(), pair.signing_key.serialize_pem())
 }
@@ -67,9 +67,11 @@ fn every_manager_follows_the_api_port_setting() {
     refused(update, &problem);
     let ca = as_root(first, "cluster api --ca");
     assert!(serves(first, &ca));
-    wait_until("both managers warn", || warns(first, &problem) && warns(second, &problem));
+    wait_until("both managers warn", || {
+        has_warning(first, &problem) && has_warning(second, &problem)
+    });
     drop(other_program);
-    wait_until("the port is bound", || serves(second, &ca) && !warns(first, &problem));
+    wait_until("the port is bound", || serves(second, &ca) && !has_warning(first, &problem));
 
     assert!(!is_open(third));
     as_root(first, &format!("node promote {worker}"));
@@ -110,8 +112,8 @@ fn api_port_opens_after_init_and_after_unlocking() {
 fn operators_certificate_is_reloaded_when_rotated() {
     let [node] = nodes();
     let daemon = node.start_cluster();
-    let (old_cert, old_key) = pair();
-    let (new_cert, new_key) = pair();
+    let (old_cert, old_key) = self_signed_pair();
+    let (new_cert, new_key) = self_signed_pair();
     for (name, value) in [("cert", &old_cert), ("key", &old_key), ("other", &new_key)] {
         node.secret(name, value.as_bytes());
     }
@@ -134,13 +136,17 @@ fn operators_certificate_is_reloaded_when_rotated() {
         node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).succeeded();
     };
     rotate("cert", &new_cert);
-    wait_until("status warns", || warns(&node, "does not match"));
+    wait_until("status warns", || has_warning(&node, "does not match"));
     assert!(serves(&node, &old_cert));
     daemon.stop();
     let _daemon = node.start();
     wait_until("the old pair is served after a restart", || serves(&node, &old_cert));
     rotate("key", &new_key);
-    assert!(serves(&node, &new_cert) && !serves(&node, &old_cert) && !warns(&node, "does not match"));
+    assert!(
+        serves(&node, &new_cert)
+            && !serves(&node, &old_cert)
+            && !has_warning(&node, "does not match")
+    );
 
     update("--api-cert none --api-name vault.example").assert_ok();
     assert!(serves(&node, &as_root(&node, "cluster api --ca")) && !serves(&node, &new_cert));
@@ -152,7 +158,7 @@ fn operators_certificate_is_reloaded_when_rotated() {
 fn only_admins_can_change_the_api_port() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    let bundle = || <[String; 2]>::from(pair()).concat().into_bytes();
+    let bundle = || <[String; 2]>::from(self_signed_pair()).concat().into_bytes();
     node.secret("tls", &bundle());
     as_root(&node, "cluster update --api-addr 2376 --api-cert tls");
     let admin = Person::new("alice").invited(&node, "--role admin --names * --yes");
@@ -226,7 +232,7 @@ fn roots_and_revocation_lists_are_public() {
     let file = node.scratch().path("crl.der");
     curl(&node, &ca, &format!("-o {} http://{addr}/certs/crl/{issuer}.der", file.display()))
         .assert_ok();
-    let mut openssl = clean(Path::new("openssl"));
+    let mut openssl = clean_command(Path::new("openssl"));
     openssl.args(words("crl -inform DER -noout -text -in")).arg(file);
     assert!(Run::of(&mut openssl, b"").assert_ok().contains(&serial.to_uppercase()));
     assert_eq!(http_get(&addr, "/certs/crl/other.der").status, 404);
@@ -236,7 +242,7 @@ fn roots_and_revocation_lists_are_public() {
 #[ignore = "needs curl: run .ci/run"]
 fn workload_certificates_cannot_log_in() {
     let [node, issuer] = nodes();
-    let (cert, key) = pair();
+    let (cert, key) = self_signed_pair();
     let environment = [("CA", &cert), ("CERT", &cert), ("KEY", &key)].map(|(name, pem)| {
         let path = node.scratch().path(name);
         fs::write(&path, pem).unwrap();

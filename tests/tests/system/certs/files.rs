@@ -144,7 +144,8 @@ fn keys_are_shared_per_service_and_private_per_task() {
     let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     let id = cluster::add_worker(&worker, &manager);
-    let count_distinct = |name, count| BTreeSet::from_iter(wait_for_reads(&manager, name, count)).len();
+    let count_distinct =
+        |name, count| BTreeSet::from_iter(wait_for_reads(&manager, name, count)).len();
     for (scope, keys) in [("service", 1), ("task", 2)] {
         create(
             &manager,

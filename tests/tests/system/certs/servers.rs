@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use coffer_pki::workload::Summary;
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::packages::{MOUNT_POINT, debian_image, start_with_mount};
 use coffer_tests::wait::{StopOnDrop, WAIT_TIMEOUT, wait_for};
 use coffer_tests::{Node, wait_until};
@@ -140,7 +140,10 @@ impl Server {
         // Not every server closes TLS cleanly, so only the response counts.
         let read_result = stream.read_to_end(&mut response);
         if !response.starts_with(self.response) {
-            return Err(io::Error::other(format!("{read_result:?} after '{}'", response.escape_ascii())));
+            return Err(io::Error::other(format!(
+                "{read_result:?} after '{}'",
+                response.escape_ascii()
+            )));
         }
         let leaf = Summary::of_der(&stream.conn.peer_certificates().unwrap()[0]).unwrap();
         Ok(leaf.serial.unwrap().to_string())
@@ -201,7 +204,7 @@ fn serves_throughout(server: &Server) {
     let node = Node::for_test();
     let root = debian_image(server.image.0, server.image.1);
     let daemon = start_with_mount(&node, root.to_str().unwrap());
-    let address = own_address();
+    let address = unique_address();
     let _logs = LogsOnFailure(&node);
     node.coffer(&["cluster", "init"]).assert_ok();
     server.start(&node, &address);

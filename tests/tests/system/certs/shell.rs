@@ -24,7 +24,7 @@ pub struct Shell<'a>(pub &'a Node);
 
 impl Shell<'_> {
     pub fn run(&self, script: &str) -> Run {
-        let mut shell = node::clean("sh".as_ref());
+        let mut shell = node::clean_command("sh".as_ref());
         shell.env("COFFER_HOST", format!("unix://{}", self.0.socket().display()));
         shell.env("COFFER", binaries::coffer());
         shell.args(["-ec", &[PRELUDE, script].concat()]).current_dir(self.path("."));

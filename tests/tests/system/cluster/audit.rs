@@ -71,7 +71,8 @@ fn audit_paging_and_following_show_each_change_once() {
     let query = "audit --call Secrets/Create --format {{.ObjectName}}";
     assert_eq!(coffer(&nodes[0], &format!("{query} -n 2")).assert_ok(), "s3\ns4\n");
     let from_cursor = format!("{query} --since 1h --cursor-file {}", cursor.display());
-    let pages = [0, 1].map(|index| coffer(&nodes[index], &format!("{from_cursor} -n 2")).assert_ok());
+    let pages =
+        [0, 1].map(|index| coffer(&nodes[index], &format!("{from_cursor} -n 2")).assert_ok());
     assert_eq!(pages, ["s0\ns1\n", "s2\ns3\n"]);
     let follow = format!("{from_cursor} -f -n 4");
     let mut follower = nodes[0].coffer_command(&follow.split(' ').collect::<Vec<_>>());

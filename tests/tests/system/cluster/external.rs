@@ -10,7 +10,7 @@ fn root(node: &Node) -> String {
 }
 
 /// Configures the external CAs that sign certificates on behalf of the current root CA.
-fn sign_by(node: &Node, specs: &[String]) -> Run {
+fn set_external_cas(node: &Node, specs: &[String]) -> Run {
     let mut args = vec!["cluster", "update"];
     specs.iter().for_each(|spec| args.extend(["--external-ca", spec]));
     node.coffer(&args)
@@ -45,15 +45,15 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
         ("broken", "the server responded with status 500"),
         ("huge", "the response is larger than 262144 bytes"),
     ] {
-        let refused = sign_by(&first, &[authority.spec(path)]);
+        let refused = set_external_cas(&first, &[authority.spec(path)]);
         assert!(
             refused.code == Some(1) && refused.stderr.contains(expected),
             "{path}: {refused:?}"
         );
     }
     // An unresponsive CA times out, and the next one is used.
-    sign_by(&first, &[authority.spec("slow"), signing_spec.clone()]).word();
-    sign_by(&first, &[signing_spec]).word();
+    set_external_cas(&first, &[authority.spec("slow"), signing_spec.clone()]).word();
+    set_external_cas(&first, &[signing_spec]).word();
 
     let before = authority.signed();
     join(&second, &first, &token(&first, "worker")).word();
@@ -74,7 +74,8 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     let backup = file("backup");
     fs::write(&passphrase_file, "correct horse battery staple").expect("the file is writable");
     first.coffer(&["backup", "save", "--passphrase-file", &passphrase_file, &backup]).assert_ok();
-    let restored = third.coffer(&["backup", "restore", "--passphrase-file", &passphrase_file, &backup]);
+    let restored =
+        third.coffer(&["backup", "restore", "--passphrase-file", &passphrase_file, &backup]);
     assert_eq!(restored.code, Some(0), "{restored:?}");
     assert_eq!(root(&third), external_root);
 

@@ -18,8 +18,14 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     }
     let survivor = &nodes[survivor_index];
     let unconfirmed = survivor.coffer(&["cluster", "init", "--force-new-cluster"]);
-    assert!(unconfirmed.code == Some(1) && unconfirmed.stderr.contains("pass --yes"), "{unconfirmed:?}");
-    assert!(unconfirmed.stdout.contains("1 secret,"), "the output should summarize the state: {unconfirmed:?}");
+    assert!(
+        unconfirmed.code == Some(1) && unconfirmed.stderr.contains("pass --yes"),
+        "{unconfirmed:?}"
+    );
+    assert!(
+        unconfirmed.stdout.contains("1 secret,"),
+        "the output should summarize the state: {unconfirmed:?}"
+    );
     let output = survivor.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_ok();
     assert!(output.contains("is now a manager"), "{output}");
     let names = || survivor.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
@@ -29,14 +35,22 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     // An old manager returns. It has no majority on its own, and the new cluster ignores it.
     let old_manager = &nodes[others[0]];
     daemons[others[0]] = Some(old_manager.start());
-    wait_until("the old manager reports no leader", || old_manager.coffer(&["status"]).code == Some(2));
+    wait_until("the old manager reports no leader", || {
+        old_manager.coffer(&["status"]).code == Some(2)
+    });
     assert!(listed(survivor, &old_id).starts_with("Down"), "{}", listed(survivor, &old_id));
     assert_eq!(voters(survivor), 1);
-    assert_eq!(old_manager.coffer(&["cluster", "leave", "--force"]).word(), "Node left the cluster.");
+    assert_eq!(
+        old_manager.coffer(&["cluster", "leave", "--force"]).word(),
+        "Node left the cluster."
+    );
     let output = join(old_manager, survivor, &token(survivor, "manager")).word();
     assert_eq!(output, "This node joined a cluster as a manager.");
     assert_ne!(id(old_manager), old_id);
-    assert_eq!(old_manager.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "kept\nnew\n");
+    assert_eq!(
+        old_manager.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(),
+        "kept\nnew\n"
+    );
     assert!(survivor.coffer(&["audit", "verify"]).assert_ok().contains("chain intact"));
     daemons.into_iter().flatten().for_each(Daemon::stop);
 }

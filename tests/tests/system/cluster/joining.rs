@@ -156,7 +156,8 @@ fn join_retries_when_the_first_connection_hangs() {
     let [manager, node] = nodes::<2>();
     let _daemons = [manager.start_cluster(), node.start()];
     let silent_listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let targets = [silent_listener.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
+    let targets =
+        [silent_listener.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
     let proxy_addr = proxy(move |number| targets[number.min(1)].clone()).unwrap();
     node.coffer(&["cluster", "join", "--token", &token(&manager, "worker"), &proxy_addr])
         .assert_ok();

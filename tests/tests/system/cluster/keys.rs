@@ -4,7 +4,7 @@ use coffer_core::limits::MANAGER_SILENT_MS;
 use coffer_tests::cluster::{form, id, leader, nodes, status, wait_for_newer_key};
 use coffer_tests::{Daemon, Node, wait_until};
 
-fn shown(node: &Node) -> String {
+fn read_config(node: &Node) -> String {
     node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout
 }
 
@@ -19,7 +19,7 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
         assert!(output.trim_end().ends_with("destroy the old keys."), "{output}");
         epoch = wait_for_newer_key(&nodes.each_ref(), epoch);
         for node in &nodes {
-            assert_eq!(shown(node), "c2hvd24=\n");
+            assert_eq!(read_config(node), "c2hvd24=\n");
         }
     }
     daemons.into_iter().for_each(Daemon::stop);
@@ -58,7 +58,7 @@ fn manager_offline_during_rotation_fetches_the_key() {
     let new_epoch = wait_for_newer_key(&online.map(|index| &nodes[index]), 1);
     daemons[offline] = Some(nodes[offline].start());
     assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), new_epoch);
-    assert_eq!(shown(&nodes[offline]), "c2hvd24=\n");
+    assert_eq!(read_config(&nodes[offline]), "c2hvd24=\n");
     nodes[offline].secret("after", b"value");
 }
 
@@ -85,7 +85,7 @@ fn key_rotation_converges_despite_killed_leaders() {
         for node in &nodes {
             let args = ["config", "inspect", "--format", "{{.Spec.Data}}", &name];
             assert_eq!(
-                (shown(node), node.coffer(&args).word()),
+                (read_config(node), node.coffer(&args).word()),
                 ("c2hvd24=\n".into(), "c2hvd24=".into())
             );
         }

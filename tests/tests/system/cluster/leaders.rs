@@ -12,9 +12,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a write may wait for a new leader on a very busy machine. On an idle machine the wait
 /// is well under a second (docs/notes/performance.md).
-const ELECTION: Duration = Duration::from_secs(20);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum time that a call waits when no majority is available, plus a safety margin.
-const BOUND: Duration = Duration::from_secs(25);
+const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long a leader can be silent before managers stop reporting it as the leader.
 const SILENCE: Duration = Duration::from_millis(LEADER_SILENT_MS);
@@ -31,7 +31,7 @@ fn names(node: &Node) -> String {
 }
 
 /// Runs `coffer` in a pseudo-terminal and returns its output.
-fn at_a_terminal(node: &Node, args: &str) -> String {
+fn run_in_terminal(node: &Node, args: &str) -> String {
     let coffer = binaries::coffer();
     let socket = node.socket();
     let line = format!("'{}' -H 'unix://{}' {args}", coffer.display(), socket.display());
@@ -49,7 +49,7 @@ fn killed_leader_is_replaced_and_catches_up_on_restart() {
         let start = Instant::now();
         nodes[(old_leader + 1) % 3].secret(&format!("after-{round}"), b"value");
         let gap = start.elapsed();
-        assert!(gap < ELECTION, "the first write took {gap:?}");
+        assert!(gap < ELECTION_TIMEOUT, "the first write took {gap:?}");
         println!("round {round}: a write succeeded {gap:?} after the leader was killed");
         daemons[old_leader] = Some(nodes[old_leader].start());
         let expected = names(&nodes[(old_leader + 1) % 3]);
@@ -128,7 +128,7 @@ fn writes_continue_while_the_leader_shuts_down() {
             shutdown.join().unwrap();
         });
         println!("round {round}: the slowest write during the leader's shutdown took {longest:?}");
-        assert!(longest < ELECTION, "{longest:?}");
+        assert!(longest < ELECTION_TIMEOUT, "{longest:?}");
         let after = term(&nodes[(old_leader + 1) % 3]);
         // A busy machine may need an extra election.
         assert!(after <= before + 4, "too many elections: the term went from {before} to {after}");
@@ -166,7 +166,7 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
     let run_timed = |args: &[&str], input: &[u8]| {
         let start = Instant::now();
         let run = nodes[leader_index].coffer_reading(args, input);
-        assert!(start.elapsed() < BOUND, "{:?} for {args:?}", start.elapsed());
+        assert!(start.elapsed() < NO_QUORUM_TIMEOUT, "{:?} for {args:?}", start.elapsed());
         run
     };
     // Each call waits a long time, so run them concurrently.
@@ -178,7 +178,7 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
             let run = nodes[leader_index].coffer(&["status"]);
             run.code == Some(2) && run.stdout.contains("there is no leader")
         });
-        let interactive = scope.spawn(|| at_a_terminal(&nodes[leader_index], "secret ls"));
+        let interactive = scope.spawn(|| run_in_terminal(&nodes[leader_index], "secret ls"));
         let refused = run_timed(&["secret", "create", "refused", "-"], b"value");
         assert!(refused.stderr.contains(NO_LEADER), "{refused:?}");
         let lost = lost.join().unwrap();
@@ -186,7 +186,10 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
         assert_eq!(lost.code, Some(1), "{lost:?}");
         assert!(read.stderr.contains(NO_LEADER), "{read:?}");
         let interactive = interactive.join().unwrap();
-        assert!(interactive.contains("waiting for the managers to elect a leader"), "{interactive}");
+        assert!(
+            interactive.contains("waiting for the managers to elect a leader"),
+            "{interactive}"
+        );
     });
     daemons[others[0]] = Some(nodes[others[0]].start());
     nodes[others[0]].secret("again", b"value");

@@ -15,7 +15,7 @@ const SECRET_BYTES: usize = 500_000;
 /// The time limit for a write while a node is joining. It allows for a very busy machine.
 const STALL: Duration = Duration::from_secs(15);
 /// The number of baseline writes before the join.
-const BEFORE: usize = 300;
+const BASELINE_WRITES: usize = 300;
 
 pub(super) fn create(wire: &Wire, name: &str, value: &[u8]) -> Duration {
     let value = [field(1, &field(1, name.as_bytes())), field(2, value)].concat();
@@ -29,7 +29,12 @@ fn print_latencies(label: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     let percentile = |percent: usize| times[(times.len() * percent / 100).min(times.len() - 1)];
     let longest = percentile(100);
-    println!("{label}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}", times.len(), percentile(50), percentile(99));
+    println!(
+        "{label}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}",
+        times.len(),
+        percentile(50),
+        percentile(99)
+    );
     longest
 }
 
@@ -46,7 +51,8 @@ fn joining_manager_catches_up_without_blocking_writes() {
     for number in 0..SECRETS {
         create(&wire, &format!("large-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
-    let baseline = (0..BEFORE).map(|number| create(&wire, &format!("before-{number}"), b"value"));
+    let baseline =
+        (0..BASELINE_WRITES).map(|number| create(&wire, &format!("before-{number}"), b"value"));
     print_latencies("before", baseline.collect());
     let _fourth = nodes[3].start();
     let token = token(leader_node, "manager");
@@ -65,7 +71,7 @@ fn joining_manager_catches_up_without_blocking_writes() {
         drop(guard);
         (writer.join().expect("every write succeeds"), elapsed)
     });
-    let total = SECRETS + BEFORE + latencies.len();
+    let total = SECRETS + BASELINE_WRITES + latencies.len();
     println!("the new manager became a voter after {elapsed:?}");
     let longest = print_latencies("meanwhile", latencies);
     assert!(longest < STALL, "{longest:?}");

@@ -8,7 +8,7 @@ use coffer_tests::cluster::{
 };
 use coffer_tests::{Daemon, Node, wait_until};
 
-fn demoting(is_leader: bool, is_self_demotion: bool) {
+fn check_demotion(is_leader: bool, is_self_demotion: bool) {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
@@ -57,20 +57,20 @@ fn demoting(is_leader: bool, is_self_demotion: bool) {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn a_demoted_follower_loses_its_rights() {
-    demoting(false, false);
+    check_demotion(false, false);
 }
 
 // Covers case 47 in docs/attacks.md.
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn a_leader_is_demoted_by_another_manager() {
-    demoting(true, false);
+    check_demotion(true, false);
 }
 
 // Covers case 47 in docs/attacks.md.
 #[test]
 fn a_leader_demotes_itself() {
-    demoting(true, true);
+    check_demotion(true, true);
 }
 
 // Covers case 47 in docs/attacks.md.
@@ -123,7 +123,9 @@ fn changes_that_would_lose_quorum_are_rejected() {
     let other = (leader_index + 2) % 3;
     daemons[down].take().unwrap().kill();
     let manager: &Node = &nodes[leader_index];
-    wait_until("the manager is listed as down", || listed(manager, &ids[down]) == "Down Unreachable");
+    wait_until("the manager is listed as down", || {
+        listed(manager, &ids[down]) == "Down Unreachable"
+    });
     assert_eq!(manager.coffer(&["status"]).code, Some(2), "a manager is missing");
     let refused = manager.coffer(&["node", "demote", &ids[other]]);
     assert!(refused.stderr.contains("this would result in a loss of quorum"), "{refused:?}");
@@ -147,7 +149,8 @@ fn changes_that_would_lose_quorum_are_rejected() {
     assert_eq!(output, format!("Manager {} demoted in the swarm.", ids[other]));
     wait_until("one voter remains", || voters(manager) == 1);
     manager.secret("alone", b"value");
-    manager.coffer(&["node", "demote", &ids[leader_index]])
+    manager
+        .coffer(&["node", "demote", &ids[leader_index]])
         .refused_by_daemon("attempting to demote the last manager of the swarm");
 }
 
@@ -165,13 +168,19 @@ fn rotation_after_demotion_survives_leader_death() {
     let leader_index = leader(&nodes.each_ref());
     let ids: Vec<_> = nodes.iter().map(id).collect();
     for node_id in &ids {
-        wait_until("all nodes are ready", || listed(&nodes[leader_index], node_id).starts_with("Ready"));
+        wait_until("all nodes are ready", || {
+            listed(&nodes[leader_index], node_id).starts_with("Ready")
+        });
     }
     let demoted = (leader_index + 1) % 4;
     let remaining_indexes = [(leader_index + 2) % 4, (leader_index + 3) % 4];
     let old_token = token(&nodes[0], "manager");
     nodes[leader_index].coffer(&["node", "demote", &ids[demoted]]).assert_ok();
-    assert_eq!(voters(&nodes[leader_index]), 3, "the demoted manager should already have left Raft");
+    assert_eq!(
+        voters(&nodes[leader_index]),
+        3,
+        "the demoted manager should already have left Raft"
+    );
     daemons[leader_index].take().unwrap().kill();
     let survivors = remaining_indexes.map(|index| &nodes[index]);
     wait_for_newer_key(&survivors, 1);

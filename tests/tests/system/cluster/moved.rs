@@ -9,7 +9,7 @@ use coffer_tests::cluster::{
     add_worker, form, id, join, leader, listed, nodes, status, text, token, voters,
 };
 use coffer_tests::hosts::Hosts;
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::peers::AdmitRequest;
 use coffer_tests::{Daemon, Impostor, Node, wait_until};
 use tonic::Code;
@@ -24,12 +24,16 @@ fn cluster(nodes: &[Node; 3]) -> [Option<Daemon<'_>>; 3] {
 }
 
 /// Returns the address in a node's record.
-fn recorded(observer: &Node, id: &str) -> String {
-    observer.coffer(&["node", "inspect", id, "--format", "{{.Status.Addr}}"]).stdout.trim().to_owned()
+fn recorded_addr(observer: &Node, id: &str) -> String {
+    observer
+        .coffer(&["node", "inspect", id, "--format", "{{.Status.Addr}}"])
+        .stdout
+        .trim()
+        .to_owned()
 }
 
 /// Returns a node's Raft address, as shown by `coffer status`.
-fn shown(observer: &Node, id: &str) -> String {
+fn raft_addr(observer: &Node, id: &str) -> String {
     let status = status(observer).unwrap_or_default();
     let managers = status["Managers"].as_array().cloned().unwrap_or_default();
     let manager = managers.iter().find(|manager| text(manager, "NodeID") == id);
@@ -38,10 +42,10 @@ fn shown(observer: &Node, id: &str) -> String {
 
 /// Waits until every manager in `observers` has the node's new address and the node is ready.
 #[track_caller]
-fn wait_known(observers: &[&Node], id: &str, addr: &str) {
+fn wait_for_addr(observers: &[&Node], id: &str, addr: &str) {
     for node in observers {
-        wait_until("the node record has the new address", || recorded(node, id) == addr);
-        wait_until("Raft uses the new address", || shown(node, id) == addr);
+        wait_until("the node record has the new address", || recorded_addr(node, id) == addr);
+        wait_until("Raft uses the new address", || raft_addr(node, id) == addr);
     }
     wait_until("the node is ready", || listed(observers[0], id).starts_with("Ready"));
 }
@@ -61,10 +65,10 @@ fn moved_follower_is_reachable_and_counts_toward_quorum() {
     let moved_id = id(&nodes[moved]);
     daemons[moved].take().unwrap().kill();
     nodes[leader_index].secret("meanwhile", b"value");
-    let new_addr = own_address();
+    let new_addr = unique_address();
     daemons[moved] = Some(Daemon::start(node, node.cofferd_moved_to(&new_addr)));
     wait_until("the moved manager has caught up", || names(node) == "meanwhile\n");
-    wait_known(&[&nodes[leader_index], &nodes[third], node], &moved_id, &new_addr);
+    wait_for_addr(&[&nodes[leader_index], &nodes[third], node], &moved_id, &new_addr);
     node.secret("from-there", b"value");
     // With the third manager down, the majority depends on the moved one.
     daemons[third].take().unwrap().kill();
@@ -81,7 +85,7 @@ fn manager_with_new_listen_address_counts_toward_quorum() {
     let daemon = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
     daemon.stop();
-    let second = second.listening_at(&own_address());
+    let second = second.listening_at(&unique_address());
     let _second = second.start();
     for (node, name) in [(&first, "one"), (&second, "two")] {
         let create = || node.coffer_reading(&["secret", "create", name, "-"], b"value");
@@ -101,19 +105,19 @@ fn two_managers_move_in_turn_after_a_full_restart() {
     let ids = nodes.each_ref().map(id);
     nodes[first].secret("before", b"value");
     daemons.iter_mut().for_each(|daemon| daemon.take().unwrap().kill());
-    let new_addrs = [own_address(), own_address()];
+    let new_addrs = [unique_address(), unique_address()];
     for (index, node) in nodes.iter().enumerate() {
         let command =
             if index == first { node.cofferd_moved_to(&new_addrs[0]) } else { node.cofferd() };
         daemons[index] = Some(Daemon::start(node, command));
     }
-    wait_known(&nodes.each_ref(), &ids[first], &new_addrs[0]);
+    wait_for_addr(&nodes.each_ref(), &ids[first], &new_addrs[0]);
     // The second manager can now reach the first only at its new address.
     daemons[second].take().unwrap().kill();
     nodes[first].secret("between", b"value");
     let node = &nodes[second];
     daemons[second] = Some(Daemon::start(node, node.cofferd_moved_to(&new_addrs[1])));
-    wait_known(&nodes.each_ref(), &ids[second], &new_addrs[1]);
+    wait_for_addr(&nodes.each_ref(), &ids[second], &new_addrs[1]);
     daemons[third].take().unwrap().kill();
     nodes[first].secret("two-that-moved", b"value");
     wait_until("the moved manager has every secret", || {
@@ -129,7 +133,7 @@ fn moved_managers_find_each_other_through_one_address() {
     let ids = nodes.each_ref().map(id);
     nodes[0].secret("before", b"value");
     daemons.iter_mut().for_each(|daemon| daemon.take().unwrap().kill());
-    let new_addrs = [own_address(), own_address(), own_address()];
+    let new_addrs = [unique_address(), unique_address(), unique_address()];
     for (index, node) in nodes.iter().enumerate() {
         let mut command = node.cofferd_moved_to(&new_addrs[index]);
         if index == 1 {
@@ -147,7 +151,7 @@ fn moved_managers_find_each_other_through_one_address() {
         daemons[index] = Some(Daemon::start(node, command));
     }
     for (id, addr) in ids.iter().zip(&new_addrs) {
-        wait_known(&nodes.each_ref(), id, addr);
+        wait_for_addr(&nodes.each_ref(), id, addr);
     }
     wait_until("the cluster serves reads again", || names(&nodes[1]) == "before\n");
     nodes[2].secret("after", b"value");
@@ -159,9 +163,9 @@ fn worker_finds_moved_manager_through_manager_addr() {
     let daemons = [manager.start_cluster(), worker.start()];
     add_worker(&worker, &manager);
     daemons.into_iter().for_each(Daemon::kill);
-    let new_addr = own_address();
+    let new_addr = unique_address();
     let _manager = Daemon::start(&manager, manager.cofferd_moved_to(&new_addr));
-    wait_known(&[&manager], &id(&manager), &new_addr);
+    wait_for_addr(&[&manager], &id(&manager), &new_addr);
     let is_connected = || worker.coffer(&["status"]).code == Some(0);
     let mut command = worker.cofferd();
     command.args(["--manager-addr", &new_addr]);
@@ -203,9 +207,9 @@ fn single_manager_records_its_new_address() {
     let [node] = nodes::<1>();
     let daemon = node.start_cluster();
     daemon.kill();
-    let new_addr = own_address();
+    let new_addr = unique_address();
     let _daemon = Daemon::start(&node, node.cofferd_moved_to(&new_addr));
-    wait_known(&[&node], &id(&node), &new_addr);
+    wait_for_addr(&[&node], &id(&node), &new_addr);
     let command = node.coffer(&["cluster", "join-token", "manager"]).assert_ok();
     assert!(command.contains(&new_addr), "{command}");
 }
@@ -221,7 +225,7 @@ fn manager_cannot_claim_another_managers_address() {
     // An attacker with a manager's files can act only as that manager, and cannot claim an address
     // that is unreachable or belongs to another one.
     let impostor = Impostor::of(&nodes[2]);
-    for addr in [&addresses[1], &own_address()] {
+    for addr in [&addresses[1], &unique_address()] {
         let request = AdmitRequest {
             addr: addr.clone(),
             hostname: "host".to_owned(),
@@ -239,14 +243,14 @@ fn manager_cannot_claim_another_managers_address() {
     wait_until("the conflict is logged", || misconfigured.log().contains(&text));
     for node in &nodes {
         for (id, addr) in ids.iter().zip(&addresses) {
-            assert_eq!((&recorded(node, id), &shown(node, id)), (addr, addr));
+            assert_eq!((&recorded_addr(node, id), &raft_addr(node, id)), (addr, addr));
         }
     }
     nodes[2].secret("from-the-third", b"value");
     misconfigured.stop();
-    let new_addr = own_address();
+    let new_addr = unique_address();
     daemons[2] = Some(Daemon::start(&nodes[2], nodes[2].cofferd_moved_to(&new_addr)));
-    wait_known(&nodes.each_ref(), &ids[2], &new_addr);
+    wait_for_addr(&nodes.each_ref(), &ids[2], &new_addr);
 }
 
 #[test]
@@ -255,7 +259,7 @@ fn new_manager_follows_a_moved_and_rekeyed_leader() {
     let [first, second] = nodes::<2>();
     let daemons = [first.start_cluster(), second.start()];
     // Nothing listens at the advertised address yet, so the new manager receives no entries.
-    let advertised = own_address();
+    let advertised = unique_address();
     let token = token(&first, "manager");
     let remote = first.address().unwrap();
     let args = ["swarm", "join", "--advertise-addr", &advertised, "--token", &token, remote];
@@ -263,7 +267,7 @@ fn new_manager_follows_a_moved_and_rekeyed_leader() {
     wait_until("the new manager is admitted", || daemons[1].log().contains("joined as a manager"));
     daemons.into_iter().for_each(Daemon::kill);
     join_process.wait().unwrap();
-    let leader = Daemon::start(&first, first.cofferd_moved_to(&own_address()));
+    let leader = Daemon::start(&first, first.cofferd_moved_to(&unique_address()));
     first.coffer(&["node", "renew", &id(&first)]).assert_ok();
     wait_until("the key changes", || leader.log().contains("this manager has a new peer key"));
     let _second = Daemon::start(&second, second.cofferd_moved_to(&advertised));

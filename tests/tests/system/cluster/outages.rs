@@ -62,7 +62,10 @@ fn manager_that_missed_a_data_key_counts_toward_quorum() {
     leader_node.coffer(&["cluster", "rotate-keys", "--detach"]).succeeded();
     wait_for_newer_key(&[&nodes[0], &nodes[1]], 1);
     // The outdated manager needs a snapshot, which is sealed under the key that it missed.
-    write_past(&[&nodes[0], &nodes[1]], status(leader_node).unwrap()["AppliedIndex"].as_u64().unwrap());
+    write_past(
+        &[&nodes[0], &nodes[1]],
+        status(leader_node).unwrap()["AppliedIndex"].as_u64().unwrap(),
+    );
     daemons.into_iter().for_each(Daemon::kill);
     let _daemons = [2, 0].map(|index| nodes[index].start());
     wait_for_write(&nodes[2]);

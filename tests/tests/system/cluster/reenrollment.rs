@@ -7,7 +7,7 @@ use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
-fn writes(node: &Node, name: &str) -> bool {
+fn try_write(node: &Node, name: &str) -> bool {
     node.coffer_reading(&["secret", "create", name, "-"], b"value").code == Some(0)
 }
 
@@ -40,7 +40,7 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
         run.code == Some(0) && manager.coffer(&["cluster", "ca"]).assert_ok() != old_root
     });
     daemons[offline] = Some(nodes[offline].start());
-    wait_until("the manager recovers automatically", || writes(&nodes[offline], "back"));
+    wait_until("the manager recovers automatically", || try_write(&nodes[offline], "back"));
     let node_id = id(&nodes[offline]);
     manager.coffer(&["node", "demote", &node_id]).assert_ok();
     wait_until("the node is a worker", || is_connected(&nodes[offline]));
@@ -50,7 +50,7 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
     nodes.iter().for_each(|node| faketime::step(node, 400 * DAY));
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
-    wait_until("the managers find each other", || writes(manager, "later") && voters(peer) == 2);
+    wait_until("the managers find each other", || try_write(manager, "later") && voters(peer) == 2);
     wait_until("the worker finds the managers", || is_connected(&nodes[offline]));
     wait_until("the worker has a certificate again", || certificate_expiry(&nodes[offline]) > 0);
 }

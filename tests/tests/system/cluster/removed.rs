@@ -56,7 +56,10 @@ fn compromised_root_rotation_demotes_offline_managers() {
     wait_for_write(manager);
     manager.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
     wait_until("two voters remain", || voters(manager) == 2);
-    assert_eq!(manager.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down_id]).word(), "worker");
+    assert_eq!(
+        manager.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down_id]).word(),
+        "worker"
+    );
 }
 
 #[test]

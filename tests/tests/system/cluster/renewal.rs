@@ -18,7 +18,7 @@ fn day(node: &Node) -> String {
     newest.chars().take_while(|c| *c != 'T').collect()
 }
 
-fn writes(node: &Node, name: &str) -> bool {
+fn try_write(node: &Node, name: &str) -> bool {
     node.coffer_reading(&["secret", "create", name, "-"], b"value").code == Some(0)
 }
 
@@ -52,13 +52,13 @@ fn managers_renew_certificates_before_they_expire() {
         wait_until("the manager's clock has advanced", || day(node) != before);
     }
     for (index, node) in nodes.iter().enumerate() {
-        wait_until("a write succeeds", || writes(node, &format!("later{index}")));
+        wait_until("a write succeeds", || try_write(node, &format!("later{index}")));
         wait_until("a read succeeds", || node.coffer(&["secret", "ls"]).code == Some(0));
     }
     daemons.into_iter().for_each(Daemon::stop);
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
-    wait_until("the managers reconnect", || writes(&nodes[0], "again"));
+    wait_until("the managers reconnect", || try_write(&nodes[0], "again"));
     for node in &nodes {
         let log =
             std::fs::read_to_string(node.scratch().path("cofferd.err")).expect("the log exists");
@@ -84,12 +84,12 @@ fn failed_certificate_write_is_retried_without_lockout() {
     let daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
     let failure_count = || daemons[1].log().matches("certificate could not be renewed").count();
     wait_until("the renewal has failed three times", || failure_count() >= 3);
-    assert!(writes(&nodes[1], "meanwhile"), "{}", daemons[1].log());
+    assert!(try_write(&nodes[1], "meanwhile"), "{}", daemons[1].log());
     std::fs::remove_dir(&blocker).expect("the directory is empty");
     wait_until("the certificate is renewed", || {
         daemons[1].log().contains("this manager has a new certificate")
     });
-    assert!(writes(&nodes[1], "afterwards"), "{}", daemons[1].log());
+    assert!(try_write(&nodes[1], "afterwards"), "{}", daemons[1].log());
 }
 
 #[test]
@@ -100,7 +100,8 @@ fn node_renew_rotates_one_certificate_on_demand() {
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let ids = nodes.each_ref().map(id);
     let manager = &nodes[1];
-    let issuance_log = || manager.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
+    let issuance_log =
+        || manager.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
     for (node, id) in nodes.iter().zip(&ids) {
         let old_count = issuance_log().lines().count();
@@ -112,7 +113,7 @@ fn node_renew_rotates_one_certificate_on_demand() {
     }
     let audit = manager.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     assert!(audit.contains("Renew"), "{audit}");
-    assert!(writes(manager, "after"));
+    assert!(try_write(manager, "after"));
 
     // Promote a third manager, so that the cluster keeps its quorum when one is stopped.
     manager.coffer(&["node", "promote", &ids[2]]).assert_ok();

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use coffer_tests::cluster::{
     add_worker, form, has_session, id, join, leader, listed, nodes, token, voters, wait_for_write,
 };
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::proxy::{Proxies, Rule};
 use coffer_tests::{Daemon, Node, needs, wait_until};
 use rustix::process::Signal;
@@ -46,7 +46,7 @@ struct Pair<'a> {
 impl<'a> Pair<'a> {
     fn nodes() -> [Node; 2] {
         needs::root();
-        nodes::<2>().map(|node| node.behind(&own_address()))
+        nodes::<2>().map(|node| node.behind_proxy(&unique_address()))
     }
 
     fn form(nodes: &'a [Node; 2]) -> Self {
@@ -192,7 +192,8 @@ fn a_promotion_waits_for_a_voter_that_is_down() {
     wait_for_write(manager);
     let failed = manager.coffer(&["node", "promote", &worker]);
     assert_eq!(failed.code, Some(1), "{failed:?}");
-    let name = manager.coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down_id]).word();
+    let name =
+        manager.coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down_id]).word();
     assert!(failed.stderr.contains(&format!("waiting for {name},")), "{failed:?}");
     assert_eq!(voters(manager), 3);
     let _restarted = nodes[2].start();
@@ -231,7 +232,9 @@ fn consecutive_role_changes_and_a_root_rotation_all_finish() {
         assert_eq!(voters(manager), count, "after {command}");
     }
     manager.coffer(&["cluster", "ca", "--rotate"]).succeeded();
-    wait_until("the node is a worker", || has_session(node) && listed(manager, &node_id) == "Ready");
+    wait_until("the node is a worker", || {
+        has_session(node) && listed(manager, &node_id) == "Ready"
+    });
 }
 
 #[test]
@@ -241,7 +244,7 @@ fn a_worker_with_a_new_address_can_be_promoted() {
     let daemon = worker.start();
     let worker_id = add_worker(&worker, &manager);
     daemon.stop();
-    let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&own_address()));
+    let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&unique_address()));
     manager.coffer(&["node", "promote", &worker_id]).succeeded();
     wait_until("both managers are voters", || voters(&worker) == 2);
     wait_for_write(&worker);

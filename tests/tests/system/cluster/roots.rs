@@ -12,7 +12,7 @@ fn root(node: &Node) -> String {
 }
 
 /// Returns whether a node reports a rotation in progress.
-fn rotates(node: &Node) -> bool {
+fn is_rotating(node: &Node) -> bool {
     node.coffer(&["cluster", "ca", "--status"]).code == Some(0)
 }
 
@@ -27,7 +27,7 @@ fn rotate(node: &Node) -> String {
 
 /// Writes and reads over existing and new connections until stopped. Returns the failed calls and
 /// the number of successful ones.
-fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
+fn run_load(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
     let mut failures = Vec::new();
     let mut successes = 0;
     for round in 0.. {
@@ -51,10 +51,10 @@ fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
 
 /// Runs `action` while the cluster is under load, and returns the results of that load.
 #[track_caller]
-fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
+fn under_load(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        let load = scope.spawn(|| work(nodes, &is_over));
+        let load = scope.spawn(|| run_load(nodes, &is_over));
         let guard = StopOnDrop(&is_over);
         action();
         drop(guard);
@@ -71,7 +71,7 @@ fn no_call_fails_during_two_root_rotations() {
     let managers = nodes.each_ref();
     let first_root = root(&nodes[0]);
     let old_token = token(&nodes[0], "manager");
-    let (failures, successes) = while_working(&managers, || {
+    let (failures, successes) = under_load(&managers, || {
         let output = rotate(&nodes[1]);
         for part in ["desired root digest: sha256:", "rotated TLS certificates: 3/3 nodes"] {
             assert!(output.contains(part), "{output}");
@@ -87,8 +87,9 @@ fn no_call_fails_during_two_root_rotations() {
     assert!(successes > 10, "{successes}");
     // The join tokens are rotated along with the root CA.
     let new_token = token(&nodes[0], "manager");
-    let split_token =
-        |token: &str| token.rsplit_once('-').map(|(root, secret)| (root.to_owned(), secret.to_owned()));
+    let split_token = |token: &str| {
+        token.rsplit_once('-').map(|(root, secret)| (root.to_owned(), secret.to_owned()))
+    };
     let old = split_token(&old_token).expect("the token contains a hyphen");
     let new = split_token(&new_token).expect("the token contains a hyphen");
     assert!(old.0 != new.0 && old.1 != new.1, "{old_token} {new_token}");
@@ -107,10 +108,13 @@ fn root_rotation_can_be_aborted_and_retried() {
     assert!(early_abort.stderr.contains("no root CA rotation is in progress"), "{early_abort:?}");
     nodes[0].coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
     let second_rotation = nodes[1].coffer(&["cluster", "ca", "--rotate", "-d"]);
-    assert!(second_rotation.stderr.contains("a root CA rotation is in progress"), "{second_rotation:?}");
+    assert!(
+        second_rotation.stderr.contains("a root CA rotation is in progress"),
+        "{second_rotation:?}"
+    );
     let aborted = nodes[1].coffer(&["cluster", "ca", "--abort"]);
     assert_eq!(aborted.code, Some(0), "{aborted:?}");
-    assert!(!rotates(&nodes[1]), "--abort should wait until the rotation has stopped");
+    assert!(!is_rotating(&nodes[1]), "--abort should wait until the rotation has stopped");
     assert_eq!((root(&nodes[2]), token(&nodes[2], "worker")), (first_root.clone(), old_token));
     assert_ne!(rotate(&nodes[2]), first_root);
     assert_ne!(root(&nodes[2]), first_root);
@@ -143,7 +147,7 @@ fn root_rotation_survives_killed_leaders() {
             run.code == Some(0) && run.stdout != first_root
         });
     }
-    wait_until("the rotation finishes", || nodes.iter().all(|node| !rotates(node)));
+    wait_until("the rotation finishes", || nodes.iter().all(|node| !is_rotating(node)));
     for (index, node) in nodes.iter().enumerate() {
         let name = format!("after{index}");
         wait_until("a write succeeds", || {
@@ -171,7 +175,7 @@ fn certificate_lost_in_a_crash_is_reissued() {
     daemon.kill();
     std::fs::remove_dir(&blocker).unwrap();
     let _daemon = manager.start();
-    wait_until("the rotation ends", || !rotates(&manager));
+    wait_until("the rotation ends", || !is_rotating(&manager));
     let _newcomer = newcomer.start();
     add_worker(&newcomer, &manager);
 }

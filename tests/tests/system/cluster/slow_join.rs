@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use coffer_tests::cluster::add_worker;
 use coffer_tests::cluster::{join, nodes, token};
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::proxy::Proxies;
 use coffer_tests::wait::holds_for;
 use coffer_tests::{Node, Wire, needs, wait_until};
@@ -99,7 +99,7 @@ fn slow_join<T: Send>(
 ) -> T {
     // The proxies identify each manager by inspecting its file descriptors.
     needs::root();
-    let nodes = nodes::<2>().map(|node| node.behind(&own_address()));
+    let nodes = nodes::<2>().map(|node| node.behind_proxy(&unique_address()));
     let route = |node: &Node| (node.advertised().unwrap().into(), node.address().unwrap().into());
     let proxies = Proxies::start(&nodes.each_ref().map(route));
     let daemons = nodes.each_ref().map(Node::start);

@@ -18,7 +18,7 @@ fn join_as_worker(worker: &Node, manager: &Node) -> String {
     node_id
 }
 
-fn lines(manager: &Node, text: &str) -> usize {
+fn count_in_logs(manager: &Node, text: &str) -> usize {
     manager.coffer(&["service", "logs", "web"]).stdout.matches(text).count()
 }
 
@@ -40,7 +40,7 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     first.logs_with("web", "reads two");
     first.coffer(&["secret", "rollback", "pw"]).assert_ok();
-    wait_until("the task reads the first value again", || lines(first, "reads one") == 2);
+    wait_until("the task reads the first value again", || count_in_logs(first, "reads one") == 2);
     let find_task = || first_with_argument(&marker);
     let before = find_task();
     // The task is unaffected while the manager is down.
@@ -51,7 +51,7 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
     first.logs_with("web", "reads three");
     assert_eq!(
-        (lines(first, "reads"), lines(first, "reads one")),
+        (count_in_logs(first, "reads"), count_in_logs(first, "reads one")),
         (4, 2),
         "the task should not have restarted"
     );
@@ -76,7 +76,8 @@ fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str)
     let marker = format!("reader-of-{}", second.scratch().name());
     let constraint = format!("node.id=={node_id}");
     let script = format!("{READER} # {marker}");
-    let create_args = ["service", "create", "--name", "web", "--constraint", &constraint, "--secret", "pw"];
+    let create_args =
+        ["service", "create", "--name", "web", "--constraint", &constraint, "--secret", "pw"];
     first.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     first.logs_with("web", "reads one");
     let tasks = || first.coffer(&["service", "ps", "-q", "web"]).assert_ok();
@@ -124,7 +125,7 @@ fn any_manager_serves_logs_from_all_nodes() {
     let command = ["--", "sh", "-c", "echo from $$; exec sleep 1000"];
     nodes[0].coffer(&[&create_args[..], &command].concat()).assert_ok();
     for node in &nodes[..3] {
-        wait_until("logs from all four tasks arrive", || lines(node, "from ") == 4);
+        wait_until("logs from all four tasks arrive", || count_in_logs(node, "from ") == 4);
     }
     // Incomplete logs must be reported as incomplete.
     worker.kill();
@@ -151,7 +152,7 @@ fn worker_reopens_its_output_connection_within_a_session() {
         ["--secret", "pw", "--", "sh", "-c", "cat /run/secrets/pw; echo; exec sleep 1000"];
     first.coffer(&[&create_args[..], &command].concat()).assert_ok();
     let wait_for_output = || {
-        wait_until("the worker's logs arrive", || lines(&first, "| one") == 1);
+        wait_until("the worker's logs arrive", || count_in_logs(&first, "| one") == 1);
         wait_until("the worker's secret opens arrive", || {
             first.coffer(&["audit", "--log", "opens"]).stdout.contains("service/web")
         });

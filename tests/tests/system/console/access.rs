@@ -26,7 +26,8 @@ fn admin_reviews_approves_and_denies_requests() {
     node.secret("prod-db", b"value");
     let ann = Person::new("ann").invited(&node, "--role admin --names *");
     let bob = Person::new("bob").invited(&node, "--role reader --names shop-*");
-    let [admin, requester] = [&ann, &bob].map(|person| Console::run(person.coffer_command("console")));
+    let [admin, requester] =
+        [&ann, &bob].map(|person| Console::run(person.coffer_command("console")));
     assert_shows(&admin, "requests", &["No open requests"]);
     let [first, second] = ["reader", "developer"].map(|role| {
         bob.coffer(&format!("access request -q {role} prod-* --for 90m --reason <i>outage")).word()

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use coffer_tests::console::Console;
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Run, Scratch, binaries, cluster, needs, packages};
 
 use crate::access::people::{Person, serving_nodes};
@@ -37,11 +37,11 @@ fn script(name: &str, home: &Scratch) -> Command {
     let modules = packages::npm("playwright", &["playwright-core@1.66.1", "axe-core@4.14.1"]);
     let chromium =
         packages::debian_program("chromium", &["chromium", "fonts-inter", "fonts-dejavu-core"]);
-    let mut node = clean(Path::new("node"));
+    let mut node = clean_command(Path::new("node"));
     node.arg(binaries::source_tree().join("tests/tests/system/console/browser").join(name));
     node.env("NODE_PATH", modules.join("node_modules")).env("CHROMIUM_ROOT", chromium);
     node.env("PROGRAM", binaries::coffer());
-    node.envs(["HOME", "XDG_RUNTIME_DIR"].map(|name| (name, home.folder())));
+    node.envs(["HOME", "XDG_RUNTIME_DIR"].map(|name| (name, home.dir())));
     node
 }
 

@@ -98,7 +98,11 @@ fn folders_and_searches_respect_rights_through_a_follower() {
         ("configs?q=SITE", "etc/site", ""),
         ("configs?q=contents", "", ""),
     ] {
-        assert_eq!([&root, &tenant].map(|console| names(console, path).join(" ")), [root_names, tenant_names], "{path}");
+        assert_eq!(
+            [&root, &tenant].map(|console| names(console, path).join(" ")),
+            [root_names, tenant_names],
+            "{path}"
+        );
     }
     for cell in ["token Team=Red a=1 b +1 more 1 ", "Soon in 3 days", "in 7 days"] {
         assert_shows(&root, "secrets", cell);

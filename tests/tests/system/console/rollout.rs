@@ -17,7 +17,7 @@ const WATCH: &str = "/coffer.v1.Rollouts/WatchSecret";
 
 /// Waits until a page shows all of these strings.
 #[track_caller]
-pub(super) fn wait_shown(console: &Console, page: &str, texts: &[&str]) -> String {
+pub(super) fn wait_for_texts(console: &Console, page: &str, texts: &[&str]) -> String {
     let mut body = String::new();
     coffer_tests::wait::wait_until_none("texts are missing from the page", || {
         let response = console.get(page);
@@ -31,7 +31,8 @@ pub(super) fn wait_shown(console: &Console, page: &str, texts: &[&str]) -> Strin
 
 /// Creates a service whose tasks exit once the secret is `bad`.
 fn serve(node: &Node, name: &str, flags: &str) {
-    let create_command = format!("service create -d --name {name} --update-monitor 1h {flags} -- sh -c");
+    let create_command =
+        format!("service create -d --name {name} --update-monitor 1h {flags} -- sh -c");
     let script = "while ! grep -qs bad /run/secrets/shop-db; do sleep 0.3; done; exit 7";
     node.coffer(&[&words(&create_command)[..], &[script]].concat()).assert_ok();
 }
@@ -49,7 +50,7 @@ fn panel_follows_canaries_pins_and_lost_nodes() {
     let worker_daemon = worker.start();
     node.secret("shop-db", b"one");
     let console = Console::start(&node);
-    wait_shown(&console, PAGE, &["No task holds it"]);
+    wait_for_texts(&console, PAGE, &["No task holds it"]);
     serve(&node, "web", "--replicas 2 --secret shop-db --restart-delay 1h");
     serve(&node, "old", "--secret shop-db --secret-update pinned");
     let mut stream = console.stream(FEED);

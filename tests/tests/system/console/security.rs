@@ -38,7 +38,10 @@ fn second_client_using_a_link_stops_the_console() {
         let first = console.open(&link, "Sec-Fetch-Site: cross-site\r\n");
         assert!(first.body.contains(&format!("0; url={}overview", console.base)), "{first:?}");
         let second = console.open(&link, &format!("Cookie: {}\r\n", first.cookies()[1]));
-        assert!(second.text().contains("already used") && second.cookies().is_empty(), "{second:?}");
+        assert!(
+            second.text().contains("already used") && second.cookies().is_empty(),
+            "{second:?}"
+        );
         assert!(!format!("{second:?}").contains(&console.base));
         assert_eq!(console.get("overview").status, 200);
 
@@ -86,14 +89,17 @@ fn console_refuses_forms_from_other_origins() {
     with_console(|node, console| {
         node.secret("db", b"hunter2");
         let post = |origins: &[&str]| {
-            let origins: String = origins.iter().map(|origin| format!("Origin: {origin}\r\n")).collect();
+            let origins: String =
+                origins.iter().map(|origin| format!("Origin: {origin}\r\n")).collect();
             let line = format!("POST {}reveal", console.base);
             let form = "kind=secret&name=db&version=1";
             console.send(&line, &(console.headers() + &origins), form)
         };
         let origin = format!("http://{}", console.addr);
         let lookalike = format!("{origin}0");
-        for origins in [&[][..], &["null"], &["http://127.0.0.1:1"], &[&lookalike], &[&origin, "null"]] {
+        for origins in
+            [&[][..], &["null"], &["http://127.0.0.1:1"], &[&lookalike], &[&origin, "null"]]
+        {
             assert_eq!(post(origins).status, 403, "{origins:?}");
         }
         assert!(!console.get("reveal?kind=secret&name=db&version=1").body.contains("hunter2"));
@@ -216,7 +222,8 @@ fn console_opens_a_browser_and_protects_its_memory() {
         start(65_534, ":0", &["console", "--no-browser"]),
     );
     let console = start(65_534, ":0", &["console"]);
-    let read_links = || fs::read_to_string(&links_file).ok().filter(|links| links.contains(&console.addr));
+    let read_links =
+        || fs::read_to_string(&links_file).ok().filter(|links| links.contains(&console.addr));
     let links = wait_for("the browser's link", read_links);
     assert_eq!(links.lines().count(), 1, "{links}");
     assert_eq!(console.open(links.trim(), "").status, 303);

@@ -3,7 +3,7 @@
 use coffer_tests::Node;
 use coffer_tests::console::Console;
 
-use super::rollout::wait_shown;
+use super::rollout::wait_for_texts;
 use crate::access::people::{as_root, words};
 
 #[test]
@@ -12,11 +12,12 @@ fn surplus_tasks_show_as_stopping() {
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let create_args = words("service create -d --name web --stop-grace-period 10m -- sh -c");
-    node.coffer(&[&create_args[..], &["trap '' TERM; echo up; exec sleep 999"]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &["trap '' TERM; echo up; exec sleep 999"]].concat())
+        .assert_ok();
     node.logs_with("web", "up");
-    wait_shown(&console, "services", &["web Running"]);
+    wait_for_texts(&console, "services", &["web Running"]);
     as_root(&node, "service scale -d web=0");
-    wait_shown(&console, "services", &["web Stopping tasks"]);
+    wait_for_texts(&console, "services", &["web Stopping tasks"]);
 }
 
 #[test]
@@ -24,7 +25,7 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    wait_shown(&console, "services", &["No services", "coffer service create"]);
+    wait_for_texts(&console, "services", &["No services", "coffer service create"]);
     assert_eq!(console.get("service?name=web").status, 404);
     node.secret("pw", b"value");
     as_root(
@@ -35,13 +36,17 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
     node.coffer(&words("volume create --secret pw shop")).succeeded();
 
     let rows = ["web Running 1 of 1 running pw", "crash Not running"];
-    assert!(!wait_shown(&console, "services", &rows).contains("name=shop"));
-    assert!(!wait_shown(&console, "services?after=crash", &["web"]).contains("name=crash"));
-    assert!(!wait_shown(&console, "volumes", &["shop Running"]).contains("name=web"));
-    wait_shown(&console, "service?name=crash", &["Failed", "exit"]);
-    wait_shown(&console, "service?name=shop", &["Containers and units", "coffer volume ps shop"]);
-    wait_shown(&console, "secret?name=pw", &["2 of 2 holders have version 1"]);
-    let page = wait_shown(&console, "service?name=web", &["pw v1", "@current"]);
+    assert!(!wait_for_texts(&console, "services", &rows).contains("name=shop"));
+    assert!(!wait_for_texts(&console, "services?after=crash", &["web"]).contains("name=crash"));
+    assert!(!wait_for_texts(&console, "volumes", &["shop Running"]).contains("name=web"));
+    wait_for_texts(&console, "service?name=crash", &["Failed", "exit"]);
+    wait_for_texts(
+        &console,
+        "service?name=shop",
+        &["Containers and units", "coffer volume ps shop"],
+    );
+    wait_for_texts(&console, "secret?name=pw", &["2 of 2 holders have version 1"]);
+    let page = wait_for_texts(&console, "service?name=web", &["pw v1", "@current"]);
 
     let mut stream = console.stream("live-service?name=web");
     stream.wait_for("pw v1");

@@ -57,7 +57,8 @@ fn forms_create_rotate_and_roll_back_once() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    let fields = [("name", "db"), ("value", "one\r\n"), ("labels", "a=b\r\nc=d"), ("expires", "90d")];
+    let fields =
+        [("name", "db"), ("value", "one\r\n"), ("labels", "a=b\r\nc=d"), ("expires", "90d")];
     double_click(&console, "new?kind=secret", "new", &fields);
     assert_eq!(run(&node, "secret read db"), "one");
     assert_shows(&console.get("secret?name=db"), 200, &["a=b c=d", "Expiry in 90 days", "3 bytes"]);
@@ -112,7 +113,10 @@ fn refused_forms_keep_fields_and_omit_the_value() {
     double_click(&console, "new?kind=secret", "new", &object);
     let form = "rotate?kind=secret&name=shop/db";
     let stale_form = console.get(form);
-    assert_eq!(submit(&console, &stale_form, "rotate", &[("field", "a"), ("value", "hush")]).status, 303);
+    assert_eq!(
+        submit(&console, &stale_form, "rotate", &[("field", "a"), ("value", "hush")]).status,
+        303
+    );
     let fresh_form = console.get(form);
     let new_form = console.get("new?kind=secret");
     let refusals: [(_, _, &Fields, _, _); 7] = [

@@ -19,7 +19,8 @@ fn tasks_are_listed_until_they_have_drained() {
     as_root(&manager, &format!("{create_command} web {labels} -- sleep 600"));
     as_root(&manager, &format!("{create_command} unlisted -- sleep 600"));
     for label in ["consul.port", "consul.drain"] {
-        let run = manager.coffer(&words(&format!("{create_command} bad --label {label}=x -- true")));
+        let run =
+            manager.coffer(&words(&format!("{create_command} bad --label {label}=x -- true")));
         assert!(run.stderr.contains(&format!("invalid label {label}")), "{run:?}");
     }
     let entry = wait_for("the task passes", || {

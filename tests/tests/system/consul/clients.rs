@@ -20,7 +20,7 @@ struct Shell<'a> {
 impl Shell<'_> {
     fn command(&self, script: &str) -> Command {
         let mut shell = Command::new("sh");
-        let home = self.node.scratch().folder();
+        let home = self.node.scratch().dir();
         let scripts = binaries::source_tree().join("tests/tests/system/consul/clients");
         shell.args(["-exc", script]).current_dir(home).env_clear();
         shell.env("HOME", home).env("PATH", &self.path).env("SCRIPTS", scripts);

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use coffer_tests::consul_api::{self, Client, Reply};
-use coffer_tests::node::{clean, own_address};
+use coffer_tests::node::{clean_command, unique_address};
 use coffer_tests::{cluster, programs, wait_until};
 use serde_json::{Value, json};
 
@@ -114,9 +114,9 @@ impl Server {
 }
 
 fn start_consul() -> (Background, Client) {
-    let addr = own_address();
+    let addr = unique_address();
     let (ip, _) = addr.split_once(':').unwrap();
-    let mut command = clean(&programs::consul());
+    let mut command = clean_command(&programs::consul());
     command.args(["agent", "-dev", "-node", "real", "-bind", ip, "-client", ip]);
     command.args(["-hcl", "disable_update_check = true"]);
     let process = Background(command.stdout(Stdio::null()).spawn().unwrap());

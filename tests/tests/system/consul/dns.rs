@@ -25,7 +25,7 @@ impl<'a> Dig<'a> {
     }
 
     /// Returns the words that `dig` prints, separated by single spaces.
-    fn ask(&self, args: &str) -> String {
+    fn query(&self, args: &str) -> String {
         let line = format!("-r @{} -p {} {args}", self.server.ip(), self.server.port());
         let run = Run::of(Command::new("dig").env("PATH", self.path).args(line.split(' ')), b"");
         assert_eq!(run.stderr, "");
@@ -34,7 +34,7 @@ impl<'a> Dig<'a> {
 
     #[track_caller]
     fn expect(&self, args: &str, parts: &[&str]) {
-        let output = self.ask(args);
+        let output = self.query(args);
         assert!(parts.iter().all(|part| output.contains(part)), "expected {parts:?}: {output}");
     }
 }
@@ -110,7 +110,7 @@ fn check_records(dig: &Dig<'_>) {
     dig.expect("six.service.consul SRV", &[v6_hex, "0 IN AAAA 2001:db8::1"]);
     dig.expect(&format!("{v6_hex}.addr.dc1.consul AAAA"), &["0 IN AAAA 2001:db8::1"]);
     let node_query = format!("+short {}.node.consul", coffer_os::hostname());
-    assert_eq!(dig.ask(&node_query), dig.server.ip().to_string());
+    assert_eq!(dig.query(&node_query), dig.server.ip().to_string());
 }
 
 fn check_missing_names(dig: &Dig<'_>) {
@@ -131,7 +131,7 @@ fn check_missing_names(dig: &Dig<'_>) {
 fn check_large_responses(dig: &Dig<'_>) {
     dig.expect("+noedns many.service.consul SRV", &["Truncated", "ANSWER: 40,", "(TCP)"]);
     dig.expect("+bufsize=4096 many.service.consul SRV", &["ANSWER: 40,", "(UDP)"]);
-    let order = || dig.ask("+short many.service.consul SRV");
+    let order = || dig.query("+short many.service.consul SRV");
     assert_ne!(order(), order());
 }
 
@@ -200,7 +200,7 @@ fn check_address_changes(node: &Node, dig: &Dig<'_>) {
     drop(occupied);
     // By default the kernel would respond from 127.0.0.1, which `dig` would ignore.
     let moved_dig = Dig { server: (ip(node), wildcard.port()).into(), ..*dig };
-    wait_until("the new port responds", || moved_dig.ask("consul SOA").contains("ANSWER: 1,"));
+    wait_until("the new port responds", || moved_dig.query("consul SOA").contains("ANSWER: 1,"));
     coffer(node, "cluster update --dns-addr none");
     wait_until("the port closes", || TcpStream::connect(moved_dig.server).is_err());
 }
@@ -216,7 +216,7 @@ fn dns_lists_tasks_without_a_majority() {
     coffer(&nodes[0], &format!("service create -d {service}"));
     let dig = Dig::at(&nodes[1], &path);
     let lists_both = || {
-        let output = dig.ask("web.service.consul");
+        let output = dig.query("web.service.consul");
         nodes.iter().all(|node| output.contains(&format!("0 IN A {} ", ip(node))))
     };
     wait_until("the follower lists both tasks", lists_both);

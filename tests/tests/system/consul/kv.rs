@@ -44,7 +44,8 @@ fn consul_keys_are_configs_with_indexes() {
 
     let before = client.get("kv/?recurse");
     let assert_unchanged = |client: &Client| {
-        let fetch = || client.try_send("GET", "kv/?recurse", b"").filter(|reply| reply.status == 200);
+        let fetch =
+            || client.try_send("GET", "kv/?recurse", b"").filter(|reply| reply.status == 200);
         let after = wait_for("the keys are served", fetch);
         assert_eq!((after.index(), &after.json), (before.index(), &before.json));
     };

@@ -40,11 +40,13 @@ fn status_line(mut socket: &TcpStream) -> Option<String> {
 fn consul_port_follows_its_setting() {
     let [node] = cluster::nodes();
     let daemon = node.start_cluster();
-    let update = |address: &str| node.coffer(&words(&format!("cluster update --consul-addr {address}")));
+    let update =
+        |address: &str| node.coffer(&words(&format!("cluster update --consul-addr {address}")));
     refused(update("http://0.0.0.0:8500"), "only on loopback");
     let other_program = TcpListener::bind(addr(&node)).unwrap();
     refused(update("8500"), "cannot listen");
-    let has_warning = || cluster::status(&node).unwrap().to_string().contains("cannot serve Consul's");
+    let has_warning =
+        || cluster::status(&node).unwrap().to_string().contains("cannot serve Consul's");
     wait_until("the manager warns", has_warning);
     drop(other_program);
     wait_until("the port is bound", || !has_warning());
@@ -81,7 +83,10 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
     }
     let bearer = anonymous.with_header("Authorization", &format!("Bearer {token}"));
     assert_eq!(bearer.get("status/leader").expect(200), node_addr);
-    assert_eq!(anonymous.get(&format!("status/peers?dc=dc1&token={token}")).expect(200)[0], node_addr);
+    assert_eq!(
+        anonymous.get(&format!("status/peers?dc=dc1&token={token}")).expect(200)[0],
+        node_addr
+    );
     admin.get("status/leader?token=wrong").expect(403);
     anonymous.with_header("X-Vault-Token", token).get("status/leader").expect(403);
     admin.get("sys/mounts").failed(404, "does not serve");

@@ -37,7 +37,8 @@ fn instances_belong_to_the_identity_that_registered_them() {
     let [shop, bank] =
         ["shop", "bank"].map(|team| with_role(&node, team, "registrar", &format!("{team}-*")));
     let definition = |name: &str| json!({ "name": name, "id": "a/1", "check": { "ttl": "1h" } });
-    register(&with_role(&node, "dev", "developer", "*"), &definition("shop-db")).failed(403, "register");
+    register(&with_role(&node, "dev", "developer", "*"), &definition("shop-db"))
+        .failed(403, "register");
     register(&bank, &definition("shop-db")).failed(403, "may not register service/shop-db");
     shop.put("kv/shop-db", "value").failed(403, "Permission denied");
     assert_invalid_definitions_are_refused(&shop);
@@ -170,7 +171,7 @@ fn probes_reach_only_the_callers_own_address() {
     let daemon = node.start_cluster();
     as_root(&node, "cluster update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
     let app = Client::consul_tls(&node).with_token(&token(&node, "app", "registrar", "*"));
-    let caller_ip = hosts.outside();
+    let caller_ip = hosts.outside_address();
     let node_ip = hosts.address(0);
     let probe = |name: &str, kind: &str, target: String, status: &str| {
         let check = json!({ kind: target, "Interval": "1s", "Timeout": "1s", "Status": status });

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use coffer_core::id::ClusterId;
-use coffer_storage::folder::{Folder, replace};
+use coffer_storage::dir::{Dir, replace};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::snapshot::{SnapshotWriter, read_records};
 use coffer_tests::disk::power::Outage;
@@ -36,7 +36,10 @@ fn try_all<T: PartialEq + std::fmt::Debug>(
         is_new |= matches!(operation, Operation::Mark(1));
         for image in outage.images(&mut rng, 20).iter().filter(|_| is_old) {
             let contents = read(image);
-            assert!(contents == new || !is_new && contents == old, "after {operation:?}: {contents:?}");
+            assert!(
+                contents == new || !is_new && contents == old,
+                "after {operation:?}: {contents:?}"
+            );
             let retry_disk = FaultyDisk::from(image.clone());
             put(&retry_disk, &new);
             let mut second_outage = Outage::of(&retry_disk);
@@ -67,7 +70,7 @@ fn file_replacement_is_atomic_under_power_loss() {
 fn snapshot(disk: &FaultyDisk, records: &Vec<Vec<u8>>) {
     let ring = Keyring::first(|key| key.fill(3)).unwrap();
     let cluster = ClusterId::from_entropy([1; 17]);
-    let dir: Arc<dyn Folder> = Arc::new(disk.clone());
+    let dir: Arc<dyn Dir> = Arc::new(disk.clone());
     let salt = [u8::try_from(records.len()).unwrap(); 32];
     let mut writer = SnapshotWriter::create(dir, NAME, ring.newest(), cluster, salt).unwrap();
     for record in records {

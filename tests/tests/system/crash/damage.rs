@@ -8,7 +8,9 @@ use coffer_storage::log::{LogError, Record};
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Image};
 
-use crate::crash::model::{LogContents, LogHistory, at, entry, open, open_as, vote, write};
+use crate::crash::model::{
+    LogContents, LogHistory, entry, open, open_as, position_at, vote, write,
+};
 
 const BLOCK: usize = 4096;
 /// The payload size, in bytes, of an entry that fills most of a disk block.
@@ -22,7 +24,7 @@ enum Verdict {
     /// Any other error, such as an unsupported version or a missing segment.
     Missing(LogError),
     Opened {
-        known: LogContents,
+        contents: LogContents,
         is_torn: bool,
     },
 }
@@ -30,17 +32,25 @@ enum Verdict {
 fn verdict(image: &Image) -> Verdict {
     let disk = FaultyDisk::from(image.clone());
     match open(&disk, &mut SeededRng::new(SeededRng::seed())) {
-        Ok(log) => Verdict::Opened { known: log.known, is_torn: log.is_torn },
+        Ok(log) => Verdict::Opened { contents: log.contents, is_torn: log.is_torn },
         Err(LogError::Damaged { file, offset }) => Verdict::Refused(file, offset),
         Err(other) => Verdict::Missing(other),
     }
 }
 
-fn is_refused_at(image: &Image, file: &str, context: &str, offsets: std::ops::RangeInclusive<usize>) {
+fn assert_refused_at(
+    image: &Image,
+    file: &str,
+    context: &str,
+    offsets: std::ops::RangeInclusive<usize>,
+) {
     match verdict(image) {
         Verdict::Refused(error_file, error_offset) => {
             assert_eq!(error_file, file, "{context}");
-            assert!(offsets.contains(&error_offset), "{context}: offset {error_offset}, not in {offsets:?}");
+            assert!(
+                offsets.contains(&error_offset),
+                "{context}: offset {error_offset}, not in {offsets:?}"
+            );
         }
         other => panic!("{context}: {other:?}"),
     }
@@ -71,7 +81,7 @@ fn two_segments(size: usize) -> LogHistory {
     for index in 0..5 {
         history.write(vec![entry(index, size)]);
     }
-    history.write(vec![Record::Committed(at(3)), entry(5, size)]);
+    history.write(vec![Record::Committed(position_at(3)), entry(5, size)]);
     history.end();
     assert_eq!(history.disk.image().get(&segment(3)), None);
     history
@@ -111,7 +121,7 @@ fn flipped_byte_is_reported_with_file_and_block() {
                 }
                 Verdict::Missing(LogError::Version { .. }) => assert!((8..10).contains(&offset)),
                 Verdict::Missing(other) => panic!("{context}: {other}"),
-                Verdict::Opened { known: contents, .. } => {
+                Verdict::Opened { contents, .. } => {
                     assert!(offset >= end, "{context}: opened");
                     assert_eq!(&contents, history.last(), "{context}");
                 }
@@ -133,7 +143,7 @@ fn truncated_segment_is_reported_at_its_end() {
             }
             let truncated = altered(&image, &file, |bytes| bytes.truncate(cut));
             let expected = if cut < BLOCK { 0 } else { cut };
-            is_refused_at(&truncated, &file, &format!("cut at {cut}"), expected..=expected);
+            assert_refused_at(&truncated, &file, &format!("cut at {cut}"), expected..=expected);
         }
     }
 }
@@ -151,18 +161,31 @@ fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
             // The zeros may start in a batch's padding, in which case the next block is the first
             // damaged one.
             let block = start / BLOCK * BLOCK;
-            is_refused_at(&zeroed, &file, &format!("zeros from {start}"), block..=block + BLOCK);
+            assert_refused_at(
+                &zeroed,
+                &file,
+                &format!("zeros from {start}"),
+                block..=block + BLOCK,
+            );
         }
         let file = segment(2);
         let zeroed = altered(&image, &file, |bytes| bytes[start..].fill(0));
         match verdict(&zeroed) {
             Verdict::Refused(error_file, error_offset) => {
                 assert!(start < 2 * BLOCK, "zeros from {start}: refused");
-                assert_eq!((error_file, error_offset), (file, start / BLOCK * BLOCK), "zeros from {start}");
+                assert_eq!(
+                    (error_file, error_offset),
+                    (file, start / BLOCK * BLOCK),
+                    "zeros from {start}"
+                );
             }
-            Verdict::Opened { known: contents, is_torn } => {
-                assert!(start >= BLOCK, "zeros from {start}: {}", contents.brief());
-                assert!(history.states.contains(&contents), "zeros from {start}: {}", contents.brief());
+            Verdict::Opened { contents, is_torn } => {
+                assert!(start >= BLOCK, "zeros from {start}: {}", contents.summary());
+                assert!(
+                    history.states.contains(&contents),
+                    "zeros from {start}: {}",
+                    contents.summary()
+                );
                 let in_batch = (2 * BLOCK..END_OF_SECOND).contains(&start) && start % BLOCK != 0;
                 assert_eq!(is_torn, in_batch, "zeros from {start}");
             }
@@ -185,12 +208,17 @@ fn hole_or_wrong_length_in_mid_log_is_rejected() {
     let image = two_segments(WIDE).disk.image();
     for (file, start) in covered_blocks() {
         let hole = altered(&image, &file, |bytes| bytes[start..start + BLOCK].fill(0));
-        is_refused_at(&hole, &file, &format!("hole at {start}"), start..=start);
+        assert_refused_at(&hole, &file, &format!("hole at {start}"), start..=start);
         for length in [0, 1, (1 << 31) - 1, u32::MAX] {
             let corrupted = altered(&image, &file, |bytes| {
                 bytes[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
             });
-            is_refused_at(&corrupted, &file, &format!("length {length} at {start}"), start..=start);
+            assert_refused_at(
+                &corrupted,
+                &file,
+                &format!("length {length} at {start}"),
+                start..=start,
+            );
         }
     }
 }
@@ -206,7 +234,7 @@ fn swapped_batches_are_reported_at_the_earlier_offset() {
                 let (before, after) = bytes.split_at_mut(second);
                 before[first..first + BLOCK].swap_with_slice(&mut after[..BLOCK]);
             });
-            is_refused_at(&swapped, &file, &format!("{first} for {second}"), first..=first);
+            assert_refused_at(&swapped, &file, &format!("{first} for {second}"), first..=first);
         }
     }
 }
@@ -228,7 +256,7 @@ fn old_batch_replayed_after_the_end_is_ignored() {
         });
         for replayed in [same_segment, foreign] {
             match verdict(&replayed) {
-                Verdict::Opened { known: contents, .. } => assert_eq!(&contents, history.last()),
+                Verdict::Opened { contents, .. } => assert_eq!(&contents, history.last()),
                 other => panic!("batch {source} again: {other:?}"),
             }
         }
@@ -248,7 +276,7 @@ fn bad_length_in_unsealed_batch_drops_only_that_batch() {
             bytes[last + 4..last + 8].copy_from_slice(&length.to_le_bytes());
         });
         match verdict(&corrupted) {
-            Verdict::Opened { known: contents, is_torn: true } => {
+            Verdict::Opened { contents, is_torn: true } => {
                 assert_eq!(contents, history.states[history.states.len() - 2], "length {length}");
             }
             other => panic!("length {length}: {other:?}"),
@@ -272,13 +300,13 @@ fn segment_from_another_node_is_rejected() {
         let spliced = altered(&image, &file, |bytes| {
             *bytes = other.get(&file).unwrap().to_vec();
         });
-        is_refused_at(&spliced, &file, "another node's segment", 0..=0);
+        assert_refused_at(&spliced, &file, "another node's segment", 0..=0);
         // The node's own segment is also rejected under a different number.
         let other_file = if file == segment(1) { segment(2) } else { segment(1) };
         let renamed = altered(&image, &file, |bytes| {
             *bytes = image.get(&other_file).unwrap().to_vec();
         });
-        is_refused_at(&renamed, &file, "renumbered segment", 16..=16);
+        assert_refused_at(&renamed, &file, "renumbered segment", 16..=16);
     }
 }
 
@@ -303,11 +331,11 @@ fn rolled_back_segment_is_rejected_unless_newest() {
             bytes[end..].fill(0);
         };
         match verdict(&altered(&later, &segment(1), roll_back)) {
-            Verdict::Opened { known: contents, .. } => assert_eq!(contents, history.states[1]),
+            Verdict::Opened { contents, .. } => assert_eq!(contents, history.states[1]),
             other => panic!("{other:?}"),
         }
         let rolled_back = altered(&newest, &segment(1), roll_back);
-        is_refused_at(&rolled_back, &segment(1), "an older copy", end..=end);
+        assert_refused_at(&rolled_back, &segment(1), "an older copy", end..=end);
     }
 }
 
@@ -354,7 +382,7 @@ fn damaged_truncated_or_missing_mark_file_is_rejected() {
             Verdict::Missing(LogError::Version { .. }) => {
                 assert!((8..10).contains(&(offset % BLOCK)), "byte {offset}");
             }
-            Verdict::Opened { known: contents, .. } => {
+            Verdict::Opened { contents, .. } => {
                 assert!(offset < BLOCK, "byte {offset}: opened");
                 assert_eq!(&contents, history.last(), "byte {offset}");
             }

@@ -10,7 +10,7 @@ use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{Call, Failure, FaultyDisk};
 use rustix::io::Errno;
 
-use crate::crash::model::{LogContents, at, entry, open, submit, vote, write};
+use crate::crash::model::{LogContents, entry, open, position_at, submit, vote, write};
 
 fn failure(call: Call, after: usize, errno: Errno) -> Failure {
     Failure { call, after, errno, is_permanent: false }
@@ -53,14 +53,14 @@ fn recovery_persists_data_left_by_a_failed_flush() {
     assert!(refused.recv().expect("every submission is answered").is_err());
     drop(log);
     let reopened = open(&disk, &mut rng).unwrap();
-    let recovered = reopened.known.clone();
+    let recovered = reopened.contents.clone();
     write(&reopened.writer, vec![vote(3)]);
     drop(reopened);
     let mut outage = Outage::of(&disk);
     while outage.step().is_some() {}
     let crashed_disk = FaultyDisk::from(outage.image(&[]));
     let final_log = open(&crashed_disk, &mut rng).unwrap();
-    assert_eq!(final_log.known, recovered.after(&[vote(3)]));
+    assert_eq!(final_log.contents, recovered.after(&[vote(3)]));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn submissions() -> Vec<Vec<Record>> {
     for index in 0..24 {
         submissions.push(vec![entry(index, 3000)]);
         if index % 8 == 7 {
-            submissions.push(vec![Record::Purge(at(index - 2)), vote(index)]);
+            submissions.push(vec![Record::Purge(position_at(index - 2)), vote(index)]);
         }
     }
     submissions
@@ -174,8 +174,8 @@ fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRn
     let after_outage = images[rng.below(images.len())].clone();
     for image in [disk.image(), after_outage] {
         let log = open(&image.into(), rng).unwrap_or_else(|error| panic!("{context}: {error}"));
-        assert!(states.contains(&log.known), "{context}: {}", log.known.brief());
-        write(&log.writer, vec![entry(log.known.next(), 9000)]);
+        assert!(states.contains(&log.contents), "{context}: {}", log.contents.summary());
+        write(&log.writer, vec![entry(log.contents.next(), 9000)]);
     }
 }
 
@@ -191,7 +191,7 @@ fn log_always_has_a_spare_file_despite_random_purges() {
             assert!(result.is_ok(), "run {run}: {}", log.faults.recv().unwrap());
             if rng.below(6) == 0 {
                 let purge_index = index.saturating_sub(rng.number() % 12);
-                write(&log.writer, vec![Record::Purge(at(purge_index))]);
+                write(&log.writer, vec![Record::Purge(position_at(purge_index))]);
             }
         }
     }

@@ -36,16 +36,18 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id: 1,
         recovery_epoch: 1,
-        dialer: Arc::new(Dialer::nowhere()),
+        dialer: Arc::new(Dialer::disconnected()),
         keys: Arc::new(keys),
         log_key: LogKey { context: b"node".to_vec(), disk_key },
         log_location: Arc::new(disk.clone()).into(),
         log_options: crate::crash::model::OPTIONS,
         snapshot_folder: healthy_disk,
         audit: Audit::none(),
-        fault: Box::new(|fault| panic!("{fault}")),
+        on_fault: Box::new(|fault| panic!("{fault}")),
         disk_timeouts: DiskTimeouts { hangs_after: HANGS_AFTER, lost_after: LOST_AFTER },
-        lost: Box::new(move |files, elapsed| sender.send((files, elapsed)).unwrap_or_default()),
+        on_disk_timeout: Box::new(move |files, elapsed| {
+            sender.send((files, elapsed)).unwrap_or_default()
+        }),
     });
     let consensus = consensus.await.unwrap();
     let id = NodeId::from_entropy([2; 17]);

@@ -44,7 +44,8 @@ impl LogContents {
                 }
                 Record::Vote(vote) => next.vote = Some(*vote),
                 Record::Truncate(after) => {
-                    next.entries.retain(|(position, _)| after.is_some_and(|after| position.index <= after));
+                    next.entries
+                        .retain(|(position, _)| after.is_some_and(|after| position.index <= after));
                 }
                 Record::Purge(last) => {
                     next.purged = Some(*last);
@@ -71,14 +72,14 @@ impl LogContents {
     }
 
     /// Returns a one-line summary.
-    pub fn brief(&self) -> String {
+    pub fn summary(&self) -> String {
         let vote = self.vote.map(|vote| vote.term);
         let purged = self.purged.map(|position| position.index);
         format!("vote {vote:?}, purged {purged:?}, entries {:?}", self.indexes())
     }
 }
 
-pub fn at(index: u64) -> Position {
+pub fn position_at(index: u64) -> Position {
     Position { term: 1, node: 1, index }
 }
 
@@ -92,7 +93,7 @@ pub fn entry(index: u64, size: usize) -> Record {
     let mut rng = SeededRng::new(seed);
     let mut payload = rng.bytes::<64>().repeat(size.div_ceil(64));
     payload.truncate(size);
-    Record::Entry(at(index), payload)
+    Record::Entry(position_at(index), payload)
 }
 
 pub fn key_of(node: &str) -> LogKey {
@@ -102,7 +103,7 @@ pub fn key_of(node: &str) -> LogKey {
 
 /// An open log, and the faults that it has reported.
 pub struct Log {
-    pub known: LogContents,
+    pub contents: LogContents,
     pub is_torn: bool,
     pub writer: LogWriter,
     pub faults: Receiver<Fault>,
@@ -121,7 +122,7 @@ pub fn open_as(disk: &FaultyDisk, node: &str, rng: &mut SeededRng) -> Result<Log
     let dir = Arc::new(disk.clone());
     let (recovered, writer) = log::open(dir, key_of(node), OPTIONS, entropy, fault)?;
     let is_torn = recovered.torn.is_some();
-    Ok(Log { known: recovered.into(), is_torn, writer, faults })
+    Ok(Log { contents: recovered.into(), is_torn, writer, faults })
 }
 
 /// Submits records without waiting for the result.
@@ -214,7 +215,7 @@ impl LogHistory {
     pub fn restart(&mut self, rng: &mut SeededRng) {
         drop(self.log.take());
         let log = open(&self.disk, rng).unwrap();
-        assert_eq!(&log.known, self.last(), "after an orderly restart");
+        assert_eq!(&log.contents, self.last(), "after an orderly restart");
         assert!(!log.is_torn, "a clean shutdown was reported as a torn write");
         self.log = Some(log);
     }
@@ -253,13 +254,13 @@ pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
                 history.restart(rng);
                 history.restart(rng);
             }
-            12 => history.write(vec![Record::Purge(at(next - 2))]),
+            12 => history.write(vec![Record::Purge(position_at(next - 2))]),
             13 => {
                 let keep = next.saturating_sub(1);
                 history.write(vec![Record::Truncate(Some(keep)), vote(term + 1)]);
             }
             _ => {
-                let committed = Record::Committed(at(next.saturating_sub(1)));
+                let committed = Record::Committed(position_at(next.saturating_sub(1)));
                 history.write(vec![entry(next, 1 + rng.below(700)), committed]);
             }
         }

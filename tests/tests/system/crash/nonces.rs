@@ -17,7 +17,7 @@ struct Sealed(BTreeMap<(Vec<u8>, u64), Vec<u8>>);
 
 impl Sealed {
     /// Records the salt, counter and ciphertext of each batch that was written to a disk.
-    fn look_at(&mut self, disk: &FaultyDisk) {
+    fn record_disk(&mut self, disk: &FaultyDisk) {
         let (base, operations) = disk.recording();
         let mut salts = BTreeMap::new();
         for name in base.names() {
@@ -30,7 +30,7 @@ impl Sealed {
             let Operation::Write { file, offset, bytes } = operation else { continue };
             if offset == 0 && bytes.starts_with(b"COFFLOG1") {
                 salts.insert(Some(file), bytes[32..64].to_vec());
-                self.note(&bytes[32..64], 0, &bytes[..SEGMENT_HEAD]);
+                self.record(&bytes[32..64], 0, &bytes[..SEGMENT_HEAD]);
                 self.batch(&bytes[32..64], &bytes[SEGMENT_HEAD..]);
             } else if let Some(salt) = salts.get(&Some(file)) {
                 self.batch(&salt.clone(), &bytes);
@@ -41,11 +41,11 @@ impl Sealed {
     fn batch(&mut self, salt: &[u8], bytes: &[u8]) {
         if bytes.starts_with(b"CBT1") {
             let counter = u64::from_le_bytes(bytes[8..16].try_into().unwrap());
-            self.note(salt, counter, bytes);
+            self.record(salt, counter, bytes);
         }
     }
 
-    fn note(&mut self, salt: &[u8], counter: u64, bytes: &[u8]) {
+    fn record(&mut self, salt: &[u8], counter: u64, bytes: &[u8]) {
         let existing = self.0.entry((salt.to_vec(), counter)).or_insert_with(|| bytes.to_vec());
         assert!(existing == bytes, "counter {counter} was reused within a segment");
     }
@@ -58,7 +58,7 @@ fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     let mut rng = SeededRng::new(SeededRng::seed());
     let history = run_workload(&mut rng, 45);
     let mut sealed = Sealed::default();
-    sealed.look_at(&history.disk);
+    sealed.record_disk(&history.disk);
     let mut outage = Outage::of(&history.disk);
     let mut copies = 0;
     while outage.step().is_some() {
@@ -68,9 +68,9 @@ fn batch_nonces_are_unique_across_kills_and_disk_copies() {
         for disk in [outage.killed(), FaultyDisk::from(image.clone()), FaultyDisk::from(image)] {
             for _ in 0..2 {
                 let log = open(&disk, &mut rng).unwrap();
-                write(&log.writer, vec![entry(log.known.next(), 1 + rng.below(5000))]);
+                write(&log.writer, vec![entry(log.contents.next(), 1 + rng.below(5000))]);
             }
-            sealed.look_at(&disk);
+            sealed.record_disk(&disk);
             copies += 1;
         }
     }
@@ -82,9 +82,9 @@ fn batch_nonces_are_unique_across_kills_and_disk_copies() {
 fn nonce_check_detects_reuse() {
     let result = std::panic::catch_unwind(|| {
         let mut sealed = Sealed::default();
-        sealed.note(&[1], 2, b"one");
-        sealed.note(&[1], 2, b"one");
-        sealed.note(&[1], 2, b"two");
+        sealed.record(&[1], 2, b"one");
+        sealed.record(&[1], 2, b"one");
+        sealed.record(&[1], 2, b"two");
     });
     assert!(result.is_err());
 }

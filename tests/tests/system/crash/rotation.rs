@@ -17,8 +17,8 @@ use coffer_manager::{
 };
 use coffer_os::disk_space::Space;
 use coffer_raft::View;
+use coffer_storage::dir::Dir;
 use coffer_storage::disk_key::{self, DiskKey};
-use coffer_storage::folder::Folder;
 use coffer_storage::keyring::{self, Keyring};
 use coffer_storage::node::{self, Membership};
 use coffer_storage::peer::{self, PeerKeys};
@@ -34,14 +34,14 @@ use tokio::task::JoinHandle;
 const SIZES: [usize; 7] = [1, 16, 5_000, 400_000, 400_000, 400_000, 100];
 
 /// A running manager and its key rotation task.
-pub(crate) struct Running {
+pub(crate) struct RunningManager {
     pub(crate) manager: Arc<Manager>,
     rotation: JoinHandle<()>,
 }
 
-impl Running {
-    pub(crate) async fn on(disk: &FaultyDisk, scratch: &Scratch) -> Self {
-        let dir: Arc<dyn Folder> = Arc::new(disk.clone());
+impl RunningManager {
+    pub(crate) async fn start(disk: &FaultyDisk, scratch: &Scratch) -> Self {
+        let dir: Arc<dyn Dir> = Arc::new(disk.clone());
         let disk_key = DiskKey::parse(&dir.read(disk_key::NAME).unwrap()).unwrap();
         let membership_bytes = dir.read(node::NAME).unwrap();
         let membership = Membership::parse(disk_key.expose(), &membership_bytes).unwrap();
@@ -51,7 +51,7 @@ impl Running {
         let credentials = identity::parse(disk_key.expose(), &identity).unwrap();
         let peer = dir.read(peer::NAME).unwrap();
         let peer = PeerKeys::parse(disk_key.expose(), &membership.context(), &peer).unwrap();
-        let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer };
+        let files = Files { dir, disk_key, keyring, membership, credentials, peer };
         let manager = Manager::start(files, limits(scratch)).await.unwrap();
         manager.consensus().lead().await.unwrap();
         let manager = Arc::new(manager);
@@ -67,7 +67,9 @@ impl Running {
     fn read_all_of(&self, view: &View) {
         let mut count = 0;
         let is_test_secret = |name: &SecretName| name.to_string().starts_with('s');
-        for object in view.state.of_class(Class::Secret).iter().filter(|object| is_test_secret(&object.name)) {
+        for object in
+            view.state.of_class(Class::Secret).iter().filter(|object| is_test_secret(&object.name))
+        {
             let version = object.current_version().expect("the secret has a current version");
             let plaintext = self.manager.open_version(Class::Secret, object.id, version);
             let index: usize = object.name.to_string().trim_start_matches('s').parse().unwrap();
@@ -95,7 +97,7 @@ impl Running {
     /// Returns whether a new key has been requested or an old one is still in use.
     pub(crate) fn is_rotating(&self) -> bool {
         let view = self.manager.consensus().view();
-        let is_settled = view.state.wanted_epoch() == view.state.oldest_epoch();
+        let is_settled = view.state.requested_epoch() == view.state.oldest_epoch();
         !is_settled || self.manager.keys().ring().epochs().count() > 1
     }
 
@@ -111,7 +113,7 @@ fn value(index: usize) -> Vec<u8> {
 }
 
 fn limits(scratch: &Scratch) -> Limits {
-    let space = Space::watch(scratch.folder().to_owned()).unwrap();
+    let space = Space::watch(scratch.dir().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 4 << 20, ..log::Options::default() };
     Limits {
         memory_budget: 1 << 30,
@@ -131,7 +133,7 @@ pub(crate) async fn cluster(scratch: &Scratch) -> Image {
         addr: "127.0.0.1:1".into(),
         ..ClusterInitOptions::default()
     };
-    let manager = init_cluster(scratch.folder(), options, limits(scratch)).await.unwrap();
+    let manager = init_cluster(scratch.dir(), options, limits(scratch)).await.unwrap();
     let draft = |index| NewSecret {
         name: SecretName::parse(&format!("s{index}")).unwrap(),
         labels: Labels::default(),
@@ -172,7 +174,7 @@ fn is_flush(operation: &Operation) -> bool {
 async fn key_rotation_survives_a_crash_at_any_flush() {
     let scratch = Scratch::new();
     let disk = FaultyDisk::from(cluster(&scratch).await);
-    let running = Running::on(&disk, &scratch).await;
+    let running = RunningManager::start(&disk, &scratch).await;
     let before = running.manager.consensus().view();
     disk.mark(0);
     running.manager.rotate_keys(Default::default()).await.unwrap();
@@ -201,7 +203,7 @@ async fn key_rotation_survives_a_crash_at_any_flush() {
         for (restarted_disk, was_rotated) in
             [outage.killed(), FaultyDisk::from(image)].iter().zip(&mut rotated)
         {
-            let running = Running::on(restarted_disk, &scratch).await;
+            let running = RunningManager::start(restarted_disk, &scratch).await;
             unfinished += usize::from(running.is_rotating());
             running.read_all();
             running.until_rotated().await;

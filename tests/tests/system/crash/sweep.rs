@@ -10,7 +10,8 @@ use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::model::{
-    Log, LogContents, LogHistory, acknowledged, at, entry, open, run_workload, submitted, write,
+    Log, LogContents, LogHistory, acknowledged, entry, open, position_at, run_workload, submitted,
+    write,
 };
 
 /// The default number of steps in the workload. This is enough to run each kind of step twice.
@@ -40,7 +41,7 @@ impl Sweep {
         (sweep, SeededRng::new(seed))
     }
 
-    fn tried(&mut self, context: &str, result: Result<(), String>) {
+    fn record(&mut self, context: &str, result: Result<(), String>) {
         self.states += 1;
         self.failures.extend(result.err().map(|failure| format!("{context}: {failure}")));
     }
@@ -62,17 +63,17 @@ fn reopen(
     rng: &mut SeededRng,
 ) -> Result<(Log, usize), String> {
     let log = open(disk, rng).map_err(|error| format!("refused: {error}"))?;
-    let state_index = allowed.clone().rev().find(|index| states[*index] == log.known);
+    let state_index = allowed.clone().rev().find(|index| states[*index] == log.contents);
     let state_index = state_index.ok_or_else(|| {
-        let expected: Vec<_> = states[allowed].iter().map(LogContents::brief).collect();
-        format!("holds {}, should hold one of {expected:#?}", log.known.brief())
+        let expected: Vec<_> = states[allowed].iter().map(LogContents::summary).collect();
+        format!("holds {}, should hold one of {expected:#?}", log.contents.summary())
     })?;
     Ok((log, state_index))
 }
 
 /// Checks that the log recovers an allowed state. One time in three, also checks that a further
 /// write survives reopening.
-fn survives(
+fn check_recovery(
     disk: &FaultyDisk,
     states: &[LogContents],
     allowed: RangeInclusive<usize>,
@@ -82,14 +83,16 @@ fn survives(
     if rng.below(3) > 0 {
         return Ok(());
     }
-    let records = vec![entry(log.known.next(), 50)];
+    let records = vec![entry(log.contents.next(), 50)];
     let expected = states[state_index].after(&records);
     write(&log.writer, records);
     drop(log);
     let reopened =
         open(disk, rng).map_err(|error| format!("cannot reopen after another write: {error}"))?;
-    let is_same = reopened.known == expected;
-    is_same.then_some(()).ok_or_else(|| format!("after another write: {}", reopened.known.brief()))
+    let is_same = reopened.contents == expected;
+    is_same
+        .then_some(())
+        .ok_or_else(|| format!("after another write: {}", reopened.contents.summary()))
 }
 
 /// Replays the recorded disk operations. At each point where a power loss could affect the result,
@@ -115,8 +118,8 @@ fn power_loss_at_any_point_keeps_acknowledged_writes() {
     let history = run_workload(&mut rng, steps());
     walk(&history, |outage, allowed| {
         for image in outage.images(&mut rng, 6) {
-            let result = survives(&image.into(), &history.states, allowed.clone(), &mut rng);
-            sweep.tried(&format!("operation {}", outage.position()), result);
+            let result = check_recovery(&image.into(), &history.states, allowed.clone(), &mut rng);
+            sweep.record(&format!("operation {}", outage.position()), result);
         }
     });
     sweep.end();
@@ -134,11 +137,11 @@ fn second_outage(
     let before = disk.recording().1.len();
     let (log, state_index) = match reopen(disk, states, allowed.clone(), rng) {
         Ok(opened) => opened,
-        Err(failure) => return sweep.tried(context, Err(failure)),
+        Err(failure) => return sweep.record(context, Err(failure)),
     };
     // From this point on, other nodes may have seen the recovered state, so it must not be lost.
     disk.mark(0);
-    let records = vec![entry(log.known.next(), 5_000)];
+    let records = vec![entry(log.contents.next(), 5_000)];
     let later_states = [states[state_index].clone(), states[state_index].after(&records)];
     write(&log.writer, records);
     disk.mark(1);
@@ -159,7 +162,8 @@ fn second_outage(
             (true, false) => reopen(&disk, &later_states, 0..=1, rng),
             (true, true) => reopen(&disk, &later_states, 1..=1, rng),
         };
-        sweep.tried(&format!("{context}, then {}", outage.position() - before), result.map(|_| ()));
+        sweep
+            .record(&format!("{context}, then {}", outage.position() - before), result.map(|_| ()));
     }
 }
 
@@ -197,7 +201,7 @@ fn clean_shutdown_is_never_reported_as_torn() {
     for index in 0..60 {
         history.write(vec![entry(index, 1 + rng.below(3000))]);
         if index % 3 == 2 {
-            history.write(vec![Record::Purge(at(index - 1))]);
+            history.write(vec![Record::Purge(position_at(index - 1))]);
         }
         if index % 7 == 6 {
             history.restart(&mut rng);

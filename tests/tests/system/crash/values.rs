@@ -12,7 +12,7 @@ use coffer_storage::{keyring, node};
 use coffer_tests::Scratch;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
-use crate::crash::rotation::{Running, cluster};
+use crate::crash::rotation::{RunningManager, cluster};
 
 const RUNS: usize = 6;
 const VALUES: usize = 40;
@@ -23,17 +23,17 @@ struct SeenNonces(BTreeSet<Vec<u8>>);
 
 impl SeenNonces {
     /// Records a nonce, and panics if it was seen before.
-    fn note(&mut self, nonce: &[u8]) {
+    fn record(&mut self, nonce: &[u8]) {
         assert!(self.0.insert(nonce.to_vec()), "{nonce:02x?} was drawn twice");
     }
 
     /// Records the nonces in the headers of the files written during a run.
-    fn look_at(&mut self, disk: &FaultyDisk) {
+    fn record_disk(&mut self, disk: &FaultyDisk) {
         let (_, operations) = disk.recording();
         for operation in operations {
             let Operation::Write { offset: 0, bytes, .. } = operation else { continue };
             if let Some(b"COFFSNP1" | b"COFFRNG1") = bytes.get(..8) {
-                self.note(&bytes[16..40]);
+                self.record(&bytes[16..40]);
             }
         }
     }
@@ -42,7 +42,7 @@ impl SeenNonces {
 /// Creates secrets and versions, rotates the data key (which writes a snapshot), and stops the
 /// manager.
 async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces) {
-    let running = Running::on(disk, scratch).await;
+    let running = RunningManager::start(disk, scratch).await;
     let manager = &running.manager;
     let draft = |index| NewSecret {
         name: SecretName::parse(&format!("n{index}")).unwrap(),
@@ -68,25 +68,26 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces)
         .rotate_secrets(RequestContext::default(), Class::Secret, versions, Readers::All, None)
         .await
         .unwrap();
-    note_values(&running, nonces);
+    record_values(&running, nonces);
     manager.rotate_keys(Default::default()).await.unwrap();
     running.until_rotated().await;
-    note_values(&running, nonces);
+    record_values(&running, nonces);
     let view = manager.consensus().view();
     // Record the nonces of the cluster's own encrypted values. This cluster has no unlock key or
     // API root key, so those are skipped.
-    let cluster_values = Kind::OWN.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
-    cluster_values.for_each(|sealed| nonces.note(&sealed.nonce));
+    let cluster_values =
+        Kind::IN_CLUSTER_RECORD.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
+    cluster_values.for_each(|sealed| nonces.record(&sealed.nonce));
     running.stop().await;
-    nonces.look_at(disk);
+    nonces.record_disk(disk);
 }
 
-fn note_values(running: &Running, nonces: &mut SeenNonces) {
+fn record_values(running: &RunningManager, nonces: &mut SeenNonces) {
     let view = running.manager.consensus().view();
     for object in view.state.of_class(Class::Secret).iter() {
         // Skip the secrets that predate the copies, because they are identical in all of them.
         for version in object.versions.iter().filter(|_| object.name.to_string().starts_with('n')) {
-            nonces.note(&version.sealed.nonce);
+            nonces.record(&version.sealed.nonce);
         }
     }
 }
@@ -98,7 +99,7 @@ async fn value_and_file_nonces_are_unique_across_disk_copies() {
     let image = cluster(&scratch).await;
     let mut nonces = SeenNonces::default();
     for name in [node::NAME, keyring::NAME] {
-        nonces.note(&image.get(name).unwrap()[16..40]);
+        nonces.record(&image.get(name).unwrap()[16..40]);
     }
     for _ in 0..RUNS {
         run_once(&FaultyDisk::from(image.clone()), &scratch, &mut nonces).await;

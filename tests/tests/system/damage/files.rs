@@ -28,7 +28,7 @@ fn damaged_file_prevents_startup_and_is_reported() {
     ] {
         let path = cluster(&node).join(name);
         flip_in_file(&path, offset);
-        refused(&node, name, offset);
+        assert_start_fails(&node, name, offset);
         flip_in_file(&path, offset);
     }
     // With the damage undone the daemon starts, so the failed starts changed nothing.
@@ -85,7 +85,7 @@ fn missing_file_prevents_startup() {
 }
 
 #[track_caller]
-fn refused(node: &Node, name: &str, offset: usize) {
+fn assert_start_fails(node: &Node, name: &str, offset: usize) {
     let case = format!("{name}, byte {offset}");
     let exit = Daemon::try_start(node, node.cofferd()).err();
     let exit = exit.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));

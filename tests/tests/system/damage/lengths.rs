@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Daemon, Node, wait_until};
 
 use crate::damage::{assert_names, cluster, read, stopped_cluster};
@@ -19,7 +19,7 @@ const LENGTHS: [u32; 5] = [0, 1, 0x7fff_ffff, 0x8000_0000, u32::MAX];
 
 fn with_little_memory(node: &Node) -> Command {
     let daemon = node.cofferd();
-    let mut shell = clean(Path::new("sh"));
+    let mut shell = clean_command(Path::new("sh"));
     shell.args(["-c", &format!("ulimit -v {MEMORY_KIB} && exec \"$0\" \"$@\"")]);
     shell.arg(daemon.get_program()).args(daemon.get_args());
     shell
@@ -49,9 +49,13 @@ fn huge_lengths_are_rejected_without_large_allocations() {
     daemon.stop();
     let first_segment = "log/0000000000000001.seg";
     let snapshot = newest(&node, "snapshots", ".snap");
-    for (name, offset) in
-        [("keyring", 12), ("node", 12), (first_segment, 4096 + 4), (first_segment, 8), (&snapshot, 48)]
-    {
+    for (name, offset) in [
+        ("keyring", 12),
+        ("node", 12),
+        (first_segment, 4096 + 4),
+        (first_segment, 8),
+        (&snapshot, 48),
+    ] {
         let path = cluster(&node).join(name);
         let file = fs::File::options().read(true).write(true).open(path).unwrap();
         let mut true_length = [0; 4];

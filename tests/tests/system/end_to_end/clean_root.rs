@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use coffer_tests::binaries::{programs, source_tree};
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{first_with_argument, with_argument};
 use coffer_tests::{Run, Scratch, needs, wait_until};
@@ -18,7 +18,7 @@ mod release;
 
 /// The time limit for setting up a clean machine and delivering the first secret to a running
 /// service.
-const FIRST_SECRET: Duration = Duration::from_secs(60);
+const FIRST_SECRET_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for a command inside the machine, in seconds. A reload takes at most 120 seconds.
 const COMMAND_SECS: &str = "150";
 
@@ -32,7 +32,7 @@ rm -r programs
 "#;
 
 /// A script that derives a later version from the package. It skips compression to save time.
-const LATER: &str = "
+const BUILD_LATER_VERSION: &str = "
 dpkg-deb --raw-extract packages/coffer.deb later
 sed -i 's/^Version: .*/&+later/' later/DEBIAN/control
 dpkg-deb -Znone --build later packages/later.deb
@@ -101,7 +101,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// Boots a machine.
     pub(crate) fn for_test() -> Self {
-        Self::boot("bookworm", &[PACK, LATER].concat(), &[programs(), source_tree()])
+        Self::boot("bookworm", &[PACK, BUILD_LATER_VERSION].concat(), &[programs(), source_tree()])
     }
 
     /// Boots a Debian release, after a script has created and filled the directory `packages`.
@@ -110,18 +110,18 @@ impl Machine {
         needs::programs(&["ip"]);
         let root = debian_root(codename);
         let scratch = Scratch::new();
-        let mut pack = clean(Path::new("sh"));
+        let mut pack = clean_command(Path::new("sh"));
         pack.args(["-ec", script, "sh"]).args(args);
-        pack.env("DPKG_DEB_COMPRESSOR_TYPE", "none").current_dir(scratch.folder());
+        pack.env("DPKG_DEB_COMPRESSOR_TYPE", "none").current_dir(scratch.dir());
         let run = Run::of(&mut pack, b"");
         assert_eq!(run.code, Some(0), "{run:?}");
 
         let log = File::create(scratch.path("log")).unwrap();
-        let mut keeper = clean(Path::new("unshare"));
+        let mut keeper = clean_command(Path::new("unshare"));
         keeper.args(["--mount", "sh", "-ec", MACHINE, "sh"]).arg(root).args([scratch.name(), BOOT]);
         keeper.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log);
         // A separate process group lets the script clean up if the test's group is killed.
-        let keeper = keeper.process_group(0).current_dir(scratch.folder()).spawn().unwrap();
+        let keeper = keeper.process_group(0).current_dir(scratch.dir()).spawn().unwrap();
         let mut machine = Self { scratch, keeper };
         wait_until("systemd has started everything", || {
             let log = || fs::read_to_string(machine.scratch.path("log")).unwrap();
@@ -137,7 +137,7 @@ impl Machine {
 
     /// Adds an image's programs and libraries that the machine does not have yet.
     pub(crate) fn add_programs(&self, image: &Path) {
-        let mut tar = clean(Path::new("tar"));
+        let mut tar = clean_command(Path::new("tar"));
         tar.arg("-cf").arg(self.scratch.path("packages/image.tar")).args(["--exclude=./etc", "."]);
         Run::of(tar.current_dir(image), b"").assert_ok();
         self.run("tar -xf /media/image.tar -C / --skip-old-files --keep-directory-symlink");
@@ -151,7 +151,7 @@ impl Machine {
     /// Runs a shell command inside the machine.
     pub(crate) fn try_run(&self, line: &str) -> Run {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
-        let mut nsenter = clean(Path::new("nsenter"));
+        let mut nsenter = clean_command(Path::new("nsenter"));
         nsenter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
         Run::of(nsenter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
     }
@@ -240,7 +240,7 @@ fn install_upgrade_and_purge(machine: &Machine) {
     let create_command = "coffer service create -d --name web --secret pw -- sh -c";
     machine.run(&format!("{create_command} '{reader}'"));
     machine.wait_for_log("reads one");
-    assert!(start.elapsed() < FIRST_SECRET, "{:?}", start.elapsed());
+    assert!(start.elapsed() < FIRST_SECRET_TIMEOUT, "{:?}", start.elapsed());
     assert!(machine.run("coffer status").ends_with("\nHealthy.\n"));
 
     let task = first_with_argument(&marker);

@@ -33,7 +33,10 @@ fn acknowledged_secrets_survive_a_kill_at_any_moment() {
         }
         // Writes that were in flight during the kill may also have been stored.
         let unacknowledged = stored.len() - acknowledged.len();
-        assert!(unacknowledged <= CLIENTS, "round {round}: {unacknowledged} unacknowledged secrets");
+        assert!(
+            unacknowledged <= CLIENTS,
+            "round {round}: {unacknowledged} unacknowledged secrets"
+        );
         acknowledged.extend(stored);
     }
     read_back_sample(&node, &acknowledged);

@@ -22,7 +22,7 @@ use rustix::net::{
 const UNIT_BYTES_MAX: usize = 1 << 20;
 /// The number of idle connections. It exceeds the daemon's limit on connections that are waiting
 /// for a response.
-const SILENT: usize = 70;
+const IDLE_CONNECTIONS: usize = 70;
 
 pub(crate) fn node() -> Node {
     let node = Node::for_test();
@@ -59,7 +59,7 @@ pub(crate) fn read_credential(mut stream: UnixStream) -> Option<String> {
 }
 
 /// Creates a service whose task on this node is granted a secret. Returns the secret's ID.
-fn shop(node: &Node) -> String {
+fn create_shop_service(node: &Node) -> String {
     let secret = node.secret("db-password", b"one");
     let create_args = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
     let command = ["--secret", "db-password", "--", "sleep", "1000"];
@@ -77,7 +77,7 @@ fn unit_reads_only_secrets_granted_to_its_service() {
     let node = node();
     let daemon = node.start_cluster();
     node.secret("other", b"of nobody");
-    let secret = shop(&node);
+    let secret = create_shop_service(&node);
     let read = |unit: &str, id: &str| read_credential(request_credential(&node, unit, id));
     assert_eq!(read("shop@1.service", "db-password").as_deref(), Some("one"));
     for (unit, id) in [("shop.service", "other"), ("web.service", "db-password"), ("", "")] {
@@ -146,7 +146,7 @@ fn node_without_volume_plugin_is_reported_with_a_hint() {
 fn only_root_can_read_credentials() {
     let node = node();
     let daemon = node.start_cluster();
-    shop(&node);
+    create_shop_service(&node);
     let socket = credentials(&node);
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&socket, PermissionsExt::from_mode(0o666)).unwrap();
@@ -168,9 +168,9 @@ fn only_root_can_read_credentials() {
 fn idle_units_do_not_block_others() {
     let node = node();
     let daemon = node.start_cluster();
-    shop(&node);
+    create_shop_service(&node);
     let idle_streams: Vec<_> =
-        (0..SILENT).map(|_| request_credential(&node, "nobody.service", "pw")).collect();
+        (0..IDLE_CONNECTIONS).map(|_| request_credential(&node, "nobody.service", "pw")).collect();
     let start = Instant::now();
     assert_eq!(
         read_credential(request_credential(&node, "shop.service", "db-password")).as_deref(),

@@ -105,7 +105,8 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
     let health_flags = ["--health-interval", "100ms", "--health-retries", "2", "--health-cmd"];
     let create = |name: &'static str, health_cmd: &'static str, command: &'static str| {
         let create_args = ["service", "create", "-d", "--restart-delay", "0s", "--name", name];
-        let args = [&create_args[..], &health_flags, &[health_cmd, "--", "sh", "-c", command]].concat();
+        let args =
+            [&create_args[..], &health_flags, &[health_cmd, "--", "sh", "-c", command]].concat();
         node.coffer_reading(&args, b"").assert_ok();
     };
     create("late", "test -e /tmp/up", "sleep 0.1; echo soon; touch /tmp/up; sleep 1000");

@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use coffer_tests::node::{clean, is_root};
+use coffer_tests::node::{clean_command, is_root};
 use coffer_tests::{Run, Scratch, binaries, needs, processes};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -15,7 +15,7 @@ const UNPRIVILEGED_UID: u32 = 61_237;
 #[test]
 fn dev_runs_the_demo_and_cleans_up() {
     needs::daemon();
-    run_demo(&Scratch::new(), &mut clean(&binaries::coffer()), |dev| {
+    run_demo(&Scratch::new(), &mut clean_command(&binaries::coffer()), |dev| {
         Run::of(dev.arg("--exit"), b"").assert_ok()
     });
 }
@@ -30,7 +30,7 @@ fn dev_works_for_an_unprivileged_user() {
     needs::user_namespaces(drop_privileges);
     let scratch = Scratch::new();
     let (coffer, _) = binaries::installed(&scratch);
-    let mut command = clean(&coffer);
+    let mut command = clean_command(&coffer);
     drop_privileges(&mut command);
     run_demo(&scratch, &mut command, run_until_link);
 }

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 /// A fake plugin that returns a configurable response and records its requests.
 #[derive(Clone, Default)]
 struct Plugin {
-    answer: Arc<Mutex<Value>>,
-    asked: Arc<Mutex<Vec<Value>>>,
+    response: Arc<Mutex<Value>>,
+    requests: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Plugin {
@@ -25,13 +25,13 @@ impl Plugin {
         let server = plugin.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                server.answer_one(BufReader::new(stream));
+                server.serve_request(BufReader::new(stream));
             }
         });
         plugin
     }
 
-    fn answer_one(&self, mut reader: BufReader<UnixStream>) {
+    fn serve_request(&self, mut reader: BufReader<UnixStream>) {
         let mut request_line = String::new();
         let mut length = 0;
         reader.read_line(&mut request_line).unwrap();
@@ -49,8 +49,8 @@ impl Plugin {
         let response = if request_line.contains("/Plugin.Activate") {
             json!({"Implements": ["secretprovider"]})
         } else {
-            self.asked.lock().unwrap().push(serde_json::from_slice(&body).unwrap());
-            self.answer.lock().unwrap().clone()
+            self.requests.lock().unwrap().push(serde_json::from_slice(&body).unwrap());
+            self.response.lock().unwrap().clone()
         };
         let response = response.to_string();
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", response.len());
@@ -58,7 +58,7 @@ impl Plugin {
     }
 
     fn set_response(&self, response: Value) {
-        *self.answer.lock().unwrap() = response;
+        *self.response.lock().unwrap() = response;
     }
 }
 
@@ -77,7 +77,7 @@ fn plugin_provides_and_refreshes_secret_values() {
     plugin.set_response(json!({"Value": "b25l"}));
     wait_until("the cluster supports drivers", || create("safe", "pw").code == Some(0));
     let expected = json!({"SecretName": "pw", "SecretLabels": {"a": "b"}});
-    assert_eq!(plugin.asked.lock().unwrap().last(), Some(&expected));
+    assert_eq!(plugin.requests.lock().unwrap().last(), Some(&expected));
     let listing = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).assert_ok();
     assert_eq!(listing, "pw safe\n");
     let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
@@ -87,7 +87,7 @@ fn plugin_provides_and_refreshes_secret_values() {
     plugin.set_response(json!({"Value": "dHdv"}));
     node.logs_with("web", "reads two");
     let versions = || node.coffer(&["secret", "versions", "-q", "pw"]).assert_ok();
-    let request_count = || plugin.asked.lock().unwrap().len();
+    let request_count = || plugin.requests.lock().unwrap().len();
     let before = request_count();
     wait_until("the plugin is called twice more", || request_count() >= before + 2);
     assert_eq!(versions(), "2\n1\n");

@@ -7,7 +7,7 @@ use std::thread;
 
 use coffer_tests::{Node, cluster, needs, wait_until};
 
-const SILENT: &str = "(Docker not responding)";
+const NOT_RESPONDING: &str = "(Docker not responding)";
 
 /// Starts a fake engine that answers pings and fails all other requests, until the test process
 /// exits.
@@ -44,7 +44,7 @@ fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
     cluster::join(&worker, &manager, &cluster::token(&manager, "worker")).assert_ok();
     let count_unresponsive = || {
         let versions = manager.coffer(&["node", "ls", "--format", "{{.EngineVersion}}"]).stdout;
-        versions.matches(SILENT).count()
+        versions.matches(NOT_RESPONDING).count()
     };
     wait_until("both nodes report the unreachable engine", || count_unresponsive() == 2);
     let status = manager.coffer(&["status"]);

@@ -28,8 +28,12 @@ fn assert_only_in_command_environment(daemon: &Daemon<'_>, value: &str) {
     assert!(leaking.is_empty(), "the value is in the arguments of {leaking:?}");
     let (coffer_pids, commands): (Vec<u32>, Vec<u32>) =
         pids.into_iter().partition(|pid| program(*pid).as_ref() == Some(&daemon_exe));
-    assert!(coffer_pids.len() > 2, "expected the daemon and the task's two helpers: {coffer_pids:?}");
-    let leaking: Vec<_> = coffer_pids.into_iter().filter(|pid| contains_value(*pid, "environ")).collect();
+    assert!(
+        coffer_pids.len() > 2,
+        "expected the daemon and the task's two helpers: {coffer_pids:?}"
+    );
+    let leaking: Vec<_> =
+        coffer_pids.into_iter().filter(|pid| contains_value(*pid, "environ")).collect();
     assert!(leaking.is_empty(), "the value is in the environment of {leaking:?}");
     assert!(
         commands.into_iter().any(|pid| contains_value(pid, "environ")),
@@ -82,7 +86,8 @@ fn unusable_environment_secret_is_rejected_with_a_reason() {
             "the environment variable DB is set twice, at least once from a secret: remove one of them",
         ),
     ] {
-        let create_args = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
+        let create_args =
+            ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
         node.coffer(&[&create_args[..], extra_args].concat()).refused_by_daemon(expected);
     }
     let run =

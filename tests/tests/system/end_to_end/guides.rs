@@ -10,8 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use coffer_tests::engine::Engine;
-use coffer_tests::hosts::{Hosts, on};
-use coffer_tests::node::clean;
+use coffer_tests::hosts::{Hosts, command_on};
+use coffer_tests::node::clean_command;
 use coffer_tests::{Run, Scratch, binaries, needs, programs, wait_until};
 
 mod steps;
@@ -74,9 +74,9 @@ struct GuideRunner {
 fn shell(scratch: &Scratch, host: &str, number: usize, engine: Option<&Engine>) -> Child {
     let script = binaries::source_tree().join("tests/tests/system/end_to_end/guides/host");
     let socket = engine.map_or_else(|| PathBuf::from("/nowhere"), Engine::socket);
-    let mut shell = on(host, Path::new("unshare"));
+    let mut shell = command_on(host, Path::new("unshare"));
     shell.args(["--mount", "--uts", "bash"]).arg(script).arg(number.to_string());
-    shell.arg(binaries::programs()).arg(socket).current_dir(scratch.folder());
+    shell.arg(binaries::programs()).arg(socket).current_dir(scratch.dir());
     if let Some(client) = engine.map(Engine::client) {
         let dir = Path::new(client.get_program()).parent().unwrap().display();
         shell.env("PATH", format!("{dir}:{}", std::env::var("PATH").unwrap()));
@@ -93,8 +93,9 @@ fn fill_placeholders(text: &str, screen: &str) -> String {
     let fill = |word: &str| {
         let prefix = word.trim_end().strip_suffix("...").filter(|prefix| prefix.len() > 3)?;
         let screen_words = screen.split_whitespace().rev();
-        let replacement =
-            screen_words.filter(|candidate| !candidate.ends_with("...")).find(|candidate| candidate.starts_with(prefix))?;
+        let replacement = screen_words
+            .filter(|candidate| !candidate.ends_with("..."))
+            .find(|candidate| candidate.starts_with(prefix))?;
         Some(word.replace(word.trim_end(), replacement))
     };
     let words = text.split_inclusive(char::is_whitespace);
@@ -120,9 +121,10 @@ impl GuideRunner {
     /// Runs a script in a host's shell and waits for it to finish.
     fn run_script(&mut self, Script { host, line, text }: &Script) {
         let location = format!("{}:{line}", self.name);
-        let file = self
-            .scratch
-            .file(&format!("{location}@{host}"), fill_placeholders(text, &self.screen()).as_bytes());
+        let file = self.scratch.file(
+            &format!("{location}@{host}"),
+            fill_placeholders(text, &self.screen()).as_bytes(),
+        );
         let shell = &mut self.shells[host - 1];
         writeln!(shell.stdin.as_mut().unwrap(), "{}", file.display()).unwrap();
         let done_file = self.scratch.path(&format!("{location}@{host}.done"));
@@ -139,7 +141,7 @@ impl GuideRunner {
     fn healths(&self) -> Vec<bool> {
         let check_health = |shell: &Child| {
             let socket = format!("unix:///proc/{}/root/run/coffer/coffer.sock", shell.id());
-            let mut coffer = clean(&binaries::coffer());
+            let mut coffer = clean_command(&binaries::coffer());
             let run = Run::of(coffer.arg("-H").arg(socket).arg("status"), b"");
             matches!(run.code, Some(0 | 2)).then(|| run.stdout.contains("\nHealthy."))
         };
@@ -155,14 +157,14 @@ impl GuideRunner {
     }
 
     /// Runs the whole guide.
-    fn play(mut self, steps: &[GuideStep]) {
+    fn run(mut self, steps: &[GuideStep]) {
         for step in steps {
             match step {
                 GuideStep::File { name, text } => {
                     self.scratch.file(name, text.as_bytes());
                 }
                 GuideStep::Before(script) => self.run_script(script),
-                GuideStep::Block { typed: script, is_healthy } => {
+                GuideStep::Block { script, is_healthy } => {
                     self.run_script(script);
                     self.wait_for_health(script.line, *is_healthy);
                 }
@@ -184,8 +186,9 @@ impl Drop for GuideRunner {
         for index in 0..self.shells.len() {
             let pids = format!("ip netns pids {}", self.hosts.host(index));
             let kill = format!("{pids} | xargs -r kill -9; {pids}");
-            let is_empty =
-                || Run::of(clean(Path::new("sh")).args(["-c", &kill]), b"").stdout.is_empty();
+            let is_empty = || {
+                Run::of(clean_command(Path::new("sh")).args(["-c", &kill]), b"").stdout.is_empty()
+            };
             let mut attempts = 0..500;
             while attempts.next().is_some() && !is_empty() {
                 thread::sleep(Duration::from_millis(10));
@@ -203,7 +206,8 @@ fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
     let mut runners = Vec::new();
     for (name, text) in guides().into_iter().filter(is_kind) {
         let steps = read(&text);
-        let Some(count) = steps.iter().filter_map(GuideStep::typed).map(|script| script.host).max()
+        let Some(count) =
+            steps.iter().filter_map(GuideStep::script).map(|script| script.host).max()
         else {
             continue;
         };
@@ -215,7 +219,7 @@ fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
     assert!(runners.len() >= count_min, "too few guides were found");
     thread::scope(|scope| {
         for (runner, steps) in runners {
-            scope.spawn(move || runner.play(&steps));
+            scope.spawn(move || runner.run(&steps));
         }
     });
 }
@@ -238,8 +242,7 @@ fn images(text: &str) -> BTreeSet<&str> {
     let is_image = |word: &&str| {
         word.rsplit_once(':').is_some_and(|(name, tag)| {
             let is_name = name.starts_with(|c: char| c.is_ascii_lowercase());
-            let is_tag =
-                tag.starts_with(|c: char| c.is_ascii_digit()) && !tag.contains('/');
+            let is_tag = tag.starts_with(|c: char| c.is_ascii_digit()) && !tag.contains('/');
             is_name && !name.contains(':') && is_tag
         })
     };
@@ -272,9 +275,9 @@ fn few_guide_blocks_are_skipped() {
     let mut skipped = Vec::new();
     for (name, text) in guides() {
         for step in read(&text) {
-            let GuideStep::NotRun { line, why: reason } = step else { continue };
+            let GuideStep::NotRun { line, reason } = step else { continue };
             for test in reason.split([' ', ',']).filter(|word| word.matches('_').count() > 2) {
-                let mut grep = clean(Path::new("grep"));
+                let mut grep = clean_command(Path::new("grep"));
                 grep.args(["-rqF", "--include=*.rs", &format!("fn {test}()"), "tests/tests"]);
                 let run = Run::of(grep.current_dir(binaries::source_tree()), b"");
                 assert_eq!(run.code, Some(0), "{name}:{line} names {test}, which does not exist");
@@ -283,7 +286,12 @@ fn few_guide_blocks_are_skipped() {
         }
     }
     println!("{}", skipped.join("\n"));
-    assert!(skipped.len() <= NOT_RUN_MAX, "{} blocks are not run:\n{}", skipped.len(), skipped.join("\n"));
+    assert!(
+        skipped.len() <= NOT_RUN_MAX,
+        "{} blocks are not run:\n{}",
+        skipped.len(),
+        skipped.join("\n")
+    );
 }
 
 /// Checks the inline commands in the prose, including their flags.
@@ -293,15 +301,18 @@ fn commands_named_in_guides_exist() {
     let mut invalid = Vec::new();
     for (name, text) in guides() {
         let prose: String = text.split("```").step_by(2).collect();
-        let commands =
-            prose.split('`').skip(1).step_by(2).filter(|invocation| invocation.starts_with("coffer "));
+        let commands = prose
+            .split('`')
+            .skip(1)
+            .step_by(2)
+            .filter(|invocation| invocation.starts_with("coffer "));
         // Skip formats.md, where strings that start with "coffer " are key-derivation labels.
         for invocation in commands.filter(|_| name != "formats.md") {
             let words = invocation.split_whitespace().skip(1).take_while(|word| *word != "--");
             let words = words.map(|word| word.trim_matches('\''));
             let words: Vec<&str> = words.filter(|word| word.is_ascii()).collect();
             let command = words.iter().take_while(|word| !word.starts_with('-'));
-            let help = Run::of(clean(&binaries::coffer()).args(command).arg("--help"), b"");
+            let help = Run::of(clean_command(&binaries::coffer()).args(command).arg("--help"), b"");
             let mut flags = words.iter().filter(|word| word.starts_with("--"));
             let is_known = |flag: &&str| help.stdout.contains(flag.split('=').next().unwrap());
             if help.code != Some(0) || !flags.all(is_known) {
@@ -316,7 +327,7 @@ fn commands_named_in_guides_exist() {
 #[ignore = "needs root: run .ci/run"]
 fn claiming_a_used_subnet_does_not_delete_it() {
     let hosts = Hosts::for_test(1);
-    let octets = hosts.outside().parse::<std::net::Ipv4Addr>().unwrap().octets();
+    let octets = hosts.outside_address().parse::<std::net::Ipv4Addr>().unwrap().octets();
     for attempt in 1..=2 {
         let claimed = Hosts::claim([octets[1] - 18, octets[2]], 1);
         assert!(claimed.is_none(), "the network is still taken at attempt {attempt}");

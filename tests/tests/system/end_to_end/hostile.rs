@@ -34,12 +34,13 @@ print("threads:", count, flush=True)
 fn node_with(environment: &[(&str, &str)]) -> Node {
     needs::root();
     needs::programs(&["/usr/bin/python3"]);
-    let variables = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let variables =
+        environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     Node::for_test().with_address().with_environment(variables.collect())
 }
 
 /// Starts the daemon, and checks that its log does not contain `warning`.
-fn started<'a>(node: &'a Node, warning: &str) -> Daemon<'a> {
+fn start_without_warning<'a>(node: &'a Node, warning: &str) -> Daemon<'a> {
     let daemon = node.start_cluster();
     assert!(!daemon.log().contains(warning), "this machine lacks a feature:\n{}", daemon.log());
     daemon
@@ -72,7 +73,7 @@ fn assert_outcomes(node: &Node, attempts: &[(String, &str)]) {
 #[ignore = "needs root: run .ci/run"]
 fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
     let node = node_with(&[]);
-    let _daemon = started(&node, "no seccomp filter");
+    let _daemon = start_without_warning(&node, "no seccomp filter");
     let syscall = |number, arg: i32| format!("call(libc.syscall({number}, {arg}, 0, 0, 0, 0))");
     assert_outcomes(
         &node,
@@ -99,10 +100,10 @@ fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
 #[test]
 #[ignore = "needs root: run .ci/run"]
 fn task_is_blocked_from_node_port_but_not_others() {
-    let api = coffer_tests::node::own_address();
+    let api = coffer_tests::node::unique_address();
     let api = api.rsplit_once(':').unwrap().0;
     let node = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]);
-    let _daemon = started(&node, "can reach the node port");
+    let _daemon = start_without_warning(&node, "can reach the node port");
     // The daemon's own flag takes precedence, but the cluster's port is reserved as well.
     node.coffer(&["cluster", "update", "--api-addr", "2375"]).assert_ok();
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
@@ -129,7 +130,7 @@ fn task_is_blocked_from_node_port_but_not_others() {
 #[ignore = "needs root: run .ci/run"]
 fn fork_bomb_and_memory_hog_are_contained() {
     let node = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]);
-    let daemon = started(&node, "tasks are not limited");
+    let daemon = start_without_warning(&node, "tasks are not limited");
     node.secret("pw", b"before");
     let reader = ["sh", "-c", "while sleep 0.2; do cat /run/secrets/pw; echo; done"];
     start_once(&node, "neighbour", "--secret pw", &reader);
@@ -158,7 +159,7 @@ fn fork_bomb_and_memory_hog_are_contained() {
 #[ignore = "needs root: run .ci/run"]
 fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
     let node = node_with(&[]);
-    let _daemon = started(&node, "tasks are not limited");
+    let _daemon = start_without_warning(&node, "tasks are not limited");
     for (name, flags, expected) in
         [("usual", "", "threads: 4096"), ("few", "--limit-pids 7", "threads: 7")]
     {
@@ -192,7 +193,7 @@ fn oom_protection_covers_the_daemon_but_not_tasks() {
         return crate::kernels::run_in_guest(thread::current().name().unwrap());
     }
     let node = Node::for_test();
-    let daemon = started(&node, "may kill cofferd");
+    let daemon = start_without_warning(&node, "may kill cofferd");
     let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", daemon.pid())).unwrap();
     assert!(score.starts_with('-'), "{score}");
     assert_eq!(node.coffer(&["run", "--", "cat", "/proc/self/oom_score_adj"]).word(), "0");
@@ -212,7 +213,11 @@ fn task_holding_its_pipe_lock_does_not_block_daemon() {
     start_once(&node, "holder", "--replicas 4", &["python3", "-c", script]);
     let threads = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     wait_until("all tasks hold their locks", || {
-        daemon.family().iter().filter(|process| is_python(process.pid) && threads(process.pid) == 3).count()
+        daemon
+            .family()
+            .iter()
+            .filter(|process| is_python(process.pid) && threads(process.pid) == 3)
+            .count()
             == 4
     });
     node.secret("pw", b"the daemon answers");

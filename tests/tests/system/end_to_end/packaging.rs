@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use coffer_tests::binaries::{programs, source_tree};
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Daemon, Node, Run, Scratch, needs};
 
 /// Runs a `Makefile` target with the binaries under test, and returns its output.
 #[track_caller]
 fn make(target: &str, root: &Path) -> String {
-    let mut make = clean(Path::new("make"));
+    let mut make = clean_command(Path::new("make"));
     make.arg(target).arg(format!("DESTDIR={}", root.display()));
     make.arg(format!("PROGRAMS={}", programs().display()));
     Run::of(make.current_dir(source_tree()), b"").assert_ok()
@@ -38,7 +38,7 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
 #[test]
 fn uninstall_removes_exactly_what_was_installed() {
     let scratch = Scratch::new();
-    let root = scratch.folder();
+    let root = scratch.dir();
     make("install", root);
     let installed = files(root);
     for expected in [
@@ -69,7 +69,7 @@ fn uninstall_removes_exactly_what_was_installed() {
 #[test]
 fn uninstall_keeps_settings_and_state() {
     let scratch = Scratch::new();
-    let root = scratch.folder();
+    let root = scratch.dir();
     make("install", root);
     let settings = root.join("etc/default/coffer");
     let state = root.join("var/lib/coffer");
@@ -94,13 +94,14 @@ fn tasks_work_with_the_systemd_units_capabilities() {
     let dropped_caps = unit.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=~"));
     let dropped_caps = dropped_caps.unwrap().to_lowercase().replace("cap_", "-").replace(' ', ",");
     let supervisor = node.supervisor();
-    let mut command = clean(Path::new("setpriv"));
+    let mut command = clean_command(Path::new("setpriv"));
     command.args(["--bounding-set", &dropped_caps, "--inh-caps", &dropped_caps]);
     command.arg(supervisor.get_program()).args(supervisor.get_args());
     let daemon = Daemon::start(&node, command);
     node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"value");
-    let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
+    let create_args =
+        ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
     let script = "cat /run/secrets/pw; echo; exec sleep 1000";
     node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     node.logs_with("web", "value");
@@ -124,8 +125,8 @@ fn package(scratch: &Scratch) -> String {
         let script = format!("exec {} \"$@\"", programs().join(name).display());
         program(scratch, &format!("programs/{name}"), &script);
     }
-    let mut pack = clean(&source_tree().join("packaging/deb"));
-    pack.arg("all").arg(scratch.folder());
+    let mut pack = clean_command(&source_tree().join("packaging/deb"));
+    pack.arg("all").arg(scratch.dir());
     pack.arg(format!("PROGRAMS={}", scratch.path("programs").display()));
     let run = Run::of(&mut pack, b"");
     assert_eq!(run.code, Some(0), "{run:?}");
@@ -154,7 +155,7 @@ fn host(scratch: &Scratch) -> PathBuf {
 fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (String, Vec<String>) {
     fs::write(scratch.path("calls"), "").unwrap();
     let path = std::env::var("PATH").unwrap();
-    let mut dpkg = clean(Path::new("dpkg"));
+    let mut dpkg = clean_command(Path::new("dpkg"));
     dpkg.env("PATH", format!("{}:{path}", scratch.path("systemd").display()));
     dpkg.envs(environment.iter().copied());
     dpkg.arg(format!("--root={}", scratch.path("root").display())).arg("--log=/dev/null");

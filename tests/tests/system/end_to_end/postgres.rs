@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use coffer_tests::node::{clean, own_address};
+use coffer_tests::node::{clean_command, unique_address};
 use coffer_tests::packages::{MOUNT_POINT, debian_image, start_with_mount};
 use coffer_tests::{Node, needs, wait_until};
 
@@ -54,8 +54,8 @@ fn rollback_during_a_canary_restores_the_working_password() {
     let node = Node::for_test();
     let root = debian_image("postgresql", &["postgresql", "dash"]);
     let root = root.to_str().unwrap();
-    let address = own_address();
-    let mut server = clean(Path::new("unshare"));
+    let address = unique_address();
+    let mut server = clean_command(Path::new("unshare"));
     server.args(["--mount", "--ipc", "--pid", "--fork", "sh", "-ec", SERVER, "sh", root, &address]);
     let _server = Server(server.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
 
@@ -63,7 +63,8 @@ fn rollback_during_a_canary_restores_the_working_password() {
     node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("db", b"one");
     node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
-    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
+    let create_args =
+        ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
     let rest = ["--update-monitor", "1h", "--", "sh", "-c", CLIENT, MOUNT_POINT, &address];
     node.coffer(&[&create_args[..], &rest].concat()).assert_ok();
     let count =

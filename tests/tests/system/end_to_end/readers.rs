@@ -36,8 +36,10 @@ fn reads_are_summarized_by_reader_and_version() {
     });
 
     let create_args = ["service", "create", "-d", "--name", "blind", "--isolation", "memory"];
-    node.coffer(&[&create_args[..], &["--secret", "source=pw,env=PW", "--", "sleep", "1000"]].concat())
-        .assert_ok();
+    node.coffer(
+        &[&create_args[..], &["--secret", "source=pw,env=PW", "--", "sleep", "1000"]].concat(),
+    )
+    .assert_ok();
     wait_until("the blind spot is named", || {
         readers(&node, "table").stderr.contains("opens by service blind are not recorded")
     });

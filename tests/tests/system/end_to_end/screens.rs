@@ -4,7 +4,7 @@ use std::path::Path;
 
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_tests::cluster::{form, nodes};
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::{Node, Run, binaries, needs, wait_until};
 use serde_json::Value;
 
@@ -21,15 +21,17 @@ fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
     let socket = socket.display();
     let line = format!("stty cols 80 rows 24; {variables} '{coffer}' -H 'unix://{socket}' {args}");
     needs::programs(&["script"]);
-    let mut script = clean(Path::new("script"));
+    let mut script = clean_command(Path::new("script"));
     script.env("TERM", "xterm").env_remove("NO_COLOR").args(["-qec", &line, "/dev/null"]);
     Run::of(&mut script, b"").stdout
 }
 
 fn add_service(node: &Node) {
     node.secret("shop-production-db-password", b"value");
-    let create_command = "service create -d --name web --secret shop-production-db-password -- sh -c";
-    node.coffer(&create_command.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>()).assert_ok();
+    let create_command =
+        "service create -d --name web --secret shop-production-db-password -- sh -c";
+    node.coffer(&create_command.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>())
+        .assert_ok();
     node.logs_with("web", "up");
 }
 
@@ -185,7 +187,7 @@ fn cluster_is_an_alias_of_swarm() {
 #[test]
 fn get_subcommand_suggests_read_or_inspect() {
     for (group, expected) in [("secret", "'read'"), ("config", "'inspect'")] {
-        let run = Run::of(clean(&binaries::coffer()).args([group, "get", "db"]), b"");
+        let run = Run::of(clean_command(&binaries::coffer()).args([group, "get", "db"]), b"");
         assert!(run.stderr.contains(expected) && !run.stderr.contains("edit"), "{run:?}");
     }
 }

@@ -90,7 +90,10 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     );
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok(), "");
     let second_rm = node.coffer(&["stack", "rm", "shop"]);
-    assert_eq!((second_rm.code, second_rm.stderr.as_str()), (Some(0), "Nothing found in stack: shop\n"));
+    assert_eq!(
+        (second_rm.code, second_rm.stderr.as_str()),
+        (Some(0), "Nothing found in stack: shop\n")
+    );
     daemon.stop();
 }
 

@@ -99,13 +99,15 @@ fn task_survives_upgrade_and_downgrade() {
         );
         let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw"];
         let health_flags = ["--health-cmd", "true", "--health-interval", "100ms", "--"];
-        node.coffer(&[&create_args[..], &health_flags, &["sh", "-c", &script]].concat()).assert_ok();
+        node.coffer(&[&create_args[..], &health_flags, &["sh", "-c", &script]].concat())
+            .assert_ok();
         node.logs_with("web", "reads one");
         let before = first_with_argument(&marker);
         for (version, environment) in [("later", "LATER=1"), ("former", "-u LATER")] {
             let environment = environment.replace("LATER", LATER);
             let real_daemon = binaries::cofferd();
-            let text = format!("#!/bin/sh\nexec env {environment} {} \"$@\"\n", real_daemon.display());
+            let text =
+                format!("#!/bin/sh\nexec env {environment} {} \"$@\"\n", real_daemon.display());
             let wrapper = node.scratch().path("new");
             fs::write(&wrapper, text).unwrap();
             fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
@@ -141,7 +143,8 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
     let script = format!(
         "echo begun; until [ -e /tmp/go ]; do sleep 0.02; done; echo late; exit 7 # {marker}"
     );
-    let create_args = ["service", "create", "-d", "--name", "web", "--restart-condition", "none", "--"];
+    let create_args =
+        ["service", "create", "-d", "--name", "web", "--restart-condition", "none", "--"];
     node.coffer(&[&create_args[..], &["sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", "begun");
     daemon(&node).suspend();
@@ -284,7 +287,10 @@ fn hung_daemon_is_replaced_and_tasks_keep_running() {
     wait_until("the task that is not reading makes progress", || modified_at() > last_touch);
     wait_for_another(&node, hung);
     let after = find_task();
-    assert!(before.is_some() && after == before, "the task should not restart: {before:?}, {after:?}");
+    assert!(
+        before.is_some() && after == before,
+        "the task should not restart: {before:?}, {after:?}"
+    );
     supervisor.stop();
     node.assert_nothing_runs();
 }
@@ -343,7 +349,8 @@ fn task_is_replaced_when_its_fuse_connection_is_aborted() {
         connection_id.expect("the task has its secrets mounted")
     );
     // Use a separate mount namespace, so that the mount does not outlive the command.
-    let exit_status = Command::new("unshare").args(["--mount", "sh", "-c", &abort]).status().unwrap();
+    let exit_status =
+        Command::new("unshare").args(["--mount", "sh", "-c", &abort]).status().unwrap();
     assert!(exit_status.success());
     wait_until("a replacement task is running", || {
         let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "web"]);

@@ -15,7 +15,8 @@ fn two_replicas_run_and_each_reads_the_secret() {
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
-    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "2", "--secret", "pw"];
+    let create_args =
+        ["service", "create", "-d", "--name", "web", "--replicas", "2", "--secret", "pw"];
     node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     wait_until("both replicas run", || {
         node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).assert_ok() == "2/2\n"
@@ -111,7 +112,8 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     });
     let failing_update = ["service", "update", "--update-monitor", "30s", "web", "--", "false"];
     let run = node.coffer(&failing_update);
-    let pause_message = "service update paused: update paused due to failure or early termination of task";
+    let pause_message =
+        "service update paused: update paused due to failure or early termination of task";
     assert!(run.code == Some(1) && run.stderr.starts_with(pause_message), "{run:?}");
     let output = node.coffer(&["service", "rollback", "web"]).assert_ok();
     assert!(output.contains("rollback: manually requested rollback"), "{output}");
@@ -135,7 +137,8 @@ fn successful_rollback_is_not_shown_as_a_failure() {
     let daemon = node.start_cluster();
     let rollback_flags = ["--update-failure-action", "rollback", "--rollback-monitor", "300ms"];
     let create_args = ["service", "create", "-d", "--name", "web", "--update-monitor", "30s"];
-    node.coffer(&[&create_args[..], &rollback_flags, &["--", "sleep", "1000"]].concat()).assert_ok();
+    node.coffer(&[&create_args[..], &rollback_flags, &["--", "sleep", "1000"]].concat())
+        .assert_ok();
     let replicas = || node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).assert_ok();
     wait_until("the task is running", || replicas() == "1/1\n");
     node.coffer(&["service", "update", "web", "--", "false"]).assert_ok();
@@ -242,7 +245,7 @@ fn task_binds_only_low_ports_that_the_node_allows() {
     let daemon = node.cofferd();
     // Use a separate network namespace, because the sysctl is per namespace and the host's ports
     // may be in use.
-    let mut shell = coffer_tests::node::clean(Path::new("unshare"));
+    let mut shell = coffer_tests::node::clean_command(Path::new("unshare"));
     let setup = "echo 80 > /proc/sys/net/ipv4/ip_unprivileged_port_start && ip link set lo up && \
                  exec \"$0\" \"$@\"";
     shell.args(["--net", "sh", "-c", setup]).arg(daemon.get_program()).args(daemon.get_args());
@@ -331,7 +334,7 @@ fn new_cluster_starts_at_the_highest_feature_level() {
     node.coffer(&["cluster", "init"]).assert_ok();
     let status = node.coffer(&["status", "--format", "json"]).stdout;
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-    assert_eq!(status["FeatureLevel"], coffer_core::feature::Level::known().0);
+    assert_eq!(status["FeatureLevel"], coffer_core::feature::Level::max_supported().0);
     daemon.stop();
 }
 
@@ -351,7 +354,8 @@ fn job_create_waits_and_fails_if_the_job_fails() {
     let failed = job("bad", "false");
     assert_eq!(failed.code, Some(1), "{failed:?}");
     assert!(failed.stderr.contains("job bad failed: 2 of 2 tasks did not complete"), "{failed:?}");
-    let listing = node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).assert_ok();
+    let listing =
+        node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).assert_ok();
     let expected =
         "replicated-job 0/2 (0/2 completed, 2 failed)\nreplicated-job 0/2 (2/2 completed)\n";
     assert_eq!(listing, expected);

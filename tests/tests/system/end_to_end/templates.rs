@@ -8,7 +8,8 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
-    let template = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
+    let template =
+        br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
     let create_args = ["config", "create", "--template-driver", "golang", "app", "-"];
     node.coffer_reading(&create_args, template).assert_ok();
     let inspected: Value =

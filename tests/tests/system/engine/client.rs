@@ -16,7 +16,7 @@ const STACK: &str = "version: '3.7'\nservices:\n  web:\n    image: box:1\n    co
 struct Comparison<'a> {
     engine: &'a Engine,
     sockets: [String; 2],
-    folder: &'a Path,
+    dir: &'a Path,
     /// This machine's hostname, which both daemons use.
     host: String,
 }
@@ -26,12 +26,10 @@ fn masked(text: &str) -> String {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || "-:.+/=".contains(c);
     let mask = |word: &str| {
         let is_id = |word: &str| {
-            word.len() == 25
-                && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
+            word.len() == 25 && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
         };
         let is_time = word.len() > 18 && word.as_bytes()[4] == b'-' && word.as_bytes()[10] == b'T';
-        let is_address =
-            word.contains(':') && word.starts_with(|c: char| c.is_ascii_digit());
+        let is_address = word.contains(':') && word.starts_with(|c: char| c.is_ascii_digit());
         match word {
             _ if is_time => "TIME".to_owned(),
             _ if word.starts_with("SWMTKN-") || word.starts_with("SWMKEY-") => "TOKEN".to_owned(),
@@ -59,7 +57,7 @@ fn masked(text: &str) -> String {
 impl Comparison<'_> {
     fn run(&self, socket: &str, args: &[&str], input: &str) -> Run {
         let mut docker = self.engine.client();
-        docker.current_dir(self.folder).env("DOCKER_CONFIG", self.folder);
+        docker.current_dir(self.dir).env("DOCKER_CONFIG", self.dir);
         docker.env("DOCKER_HOST", format!("unix://{socket}")).args(args);
         let Run { code, stdout, stderr } = Run::of(&mut docker, input.as_bytes());
         Run { code, stdout: masked(&stdout), stderr: masked(&stderr) }
@@ -88,7 +86,8 @@ impl Comparison<'_> {
         if coffer != swarm {
             let coffer = format!("{coffer:?}");
             let swarm = format!("{swarm:?}");
-            let common_prefix = coffer.bytes().zip(swarm.bytes()).take_while(|(left, right)| left == right);
+            let common_prefix =
+                coffer.bytes().zip(swarm.bytes()).take_while(|(left, right)| left == right);
             let start = common_prefix.count().saturating_sub(80);
             let excerpt = |text: &str| text.chars().skip(start).take(500).collect::<String>();
             let coffer = excerpt(&coffer);
@@ -110,14 +109,18 @@ fn docker_cli_output_matches_a_real_swarm() {
     }
     let sockets = [node.socket(), engine.socket()].map(|path| path.to_str().unwrap().to_owned());
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap().trim().to_owned();
-    let comparison = Comparison { engine: &engine, sockets, folder: &dir, host };
+    let comparison = Comparison { engine: &engine, sockets, dir: &dir, host };
     let mut differences = Vec::new();
     let no_input = "";
     comparison.compare("secret ls", no_input, &mut differences);
-    let node_ip =
-        node.address().and_then(|address| address.rsplit_once(':')).expect("the node has an address").0;
+    let node_ip = node
+        .address()
+        .and_then(|address| address.rsplit_once(':'))
+        .expect("the node has an address")
+        .0;
     for (socket, address) in comparison.sockets.iter().zip([node_ip.to_owned(), engine.address()]) {
-        let init = comparison.run(socket, &["swarm", "init", "--advertise-addr", &address], no_input);
+        let init =
+            comparison.run(socket, &["swarm", "init", "--advertise-addr", &address], no_input);
         assert!(init.stdout.contains("docker swarm join --token TOKEN ADDRESS"), "{init:?}");
     }
     for (command, input) in COMMANDS {
@@ -126,9 +129,12 @@ fn docker_cli_output_matches_a_real_swarm() {
     let replicas = "service ls --format {{.Name}}:{{.Replicas}}:{{.Image}}:{{.Mode}}";
     wait_until("both clusters run the service", || {
         let args: Vec<&str> = replicas.split(' ').collect();
-        comparison.sockets.iter().all(|socket| comparison.run(socket, &args, no_input).stdout.contains("2/2"))
+        comparison
+            .sockets
+            .iter()
+            .all(|socket| comparison.run(socket, &args, no_input).stdout.contains("2/2"))
     });
-    for (command, input) in LATER {
+    for (command, input) in LATER_COMMANDS {
         comparison.compare(command, input, &mut differences);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -227,7 +233,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
 ];
 
-const LATER: &[(&str, &str)] = &[
+const LATER_COMMANDS: &[(&str, &str)] = &[
     ("service ls --format {{.Name}}:{{.Replicas}}:{{.Image}}:{{.Mode}}", ""),
     ("service ps --format {{.Name}}:{{.Image}}:{{.DesiredState}}:{{.Error}} web", ""),
     ("service inspect --format {{json~.Spec.TaskTemplate.ContainerSpec.Secrets}} web", ""),
@@ -269,7 +275,7 @@ const LATER: &[(&str, &str)] = &[
 ];
 
 /// A Python script that exercises the full lifecycle with Docker's SDK, including error cases.
-const ROUND: &str = r#"
+const SDK_LIFECYCLE: &str = r#"
 import base64, sys, time, docker
 from docker.types import ConfigReference, SecretReference, ServiceMode
 
@@ -365,7 +371,13 @@ fn docker_python_sdk_completes_a_full_lifecycle() {
     let socket = format!("unix://{}", node.socket().display());
     let mut python = Command::new("python3");
     let engine_socket = format!("unix://{}", engine.socket().display());
-    python.env("PYTHONPATH", library).args(["-c", ROUND, &socket, &address, &engine_socket]);
+    python.env("PYTHONPATH", library).args([
+        "-c",
+        SDK_LIFECYCLE,
+        &socket,
+        &address,
+        &engine_socket,
+    ]);
     let run = Run::of(&mut python, b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
     daemon.stop();
@@ -451,13 +463,14 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
 }
 
 /// Returns the first shell block after the text `heading` in the Docker guide.
-fn lines_of_docs(heading: &str) -> String {
+fn guide_script(heading: &str) -> String {
     let text = std::fs::read_to_string(
         coffer_tests::binaries::source_tree().join("docs/how-to/docker.md"),
     );
     let text = text.expect("the guide exists");
     let (_, section) = text.split_once(heading).expect("the guide has this section");
-    section.split("```")
+    section
+        .split("```")
         .nth(1)
         .and_then(|block| block.strip_prefix("sh\n"))
         .expect("the section has a shell block")
@@ -479,11 +492,13 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
         shell.env("PATH", format!("{docker_dir}:/usr/bin:/bin"));
         Run::of(&mut shell, b"")
     };
-    let (node_ip, _) =
-        node.address().and_then(|address| address.rsplit_once(':')).expect("the node has an address");
+    let (node_ip, _) = node
+        .address()
+        .and_then(|address| address.rsplit_once(':'))
+        .expect("the node has an address");
     let node_ip = node_ip.to_owned();
     let with_node_ip = |lines: String| lines.replace("10.0.0.1", &node_ip);
-    shell(&with_node_ip(lines_of_docs("## From another machine"))).assert_ok();
+    shell(&with_node_ip(guide_script("## From another machine"))).assert_ok();
     let file = |name: &str| dir.join(name).display().to_string();
     let environment = [
         ("COFFERD_API_ADDR", format!("{node_ip}:2376")),
@@ -496,7 +511,7 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
     let daemon = node.start_cluster();
     node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
     // Ignore stderr, where Docker reports the new context.
-    let run = shell(&with_node_ip(lines_of_docs("On the laptop")));
+    let run = shell(&with_node_ip(guide_script("On the laptop")));
     assert!(run.code == Some(0) && run.stdout.contains("db-password"), "{run:?}");
     let ps = shell("docker --context coffer ps");
     assert!(ps.stderr.contains("none is available to you on this node"), "{ps:?}");

@@ -129,12 +129,13 @@ fn audit_names_a_container_that_is_still_restarting() {
     let wrapper = node.scratch().file("runc", SLOW_RUNC.as_bytes());
     let runc = engine.socket();
     let runc = runc.with_file_name("bin/runc");
-    engine.inside(&format!("install {} {}", wrapper.display(), runc.display()));
+    engine.run_inside(&format!("install {} {}", wrapper.display(), runc.display()));
     // These readers exit before the daemon can inspect them.
     let script = format!("{} exec sleep 1000", "(: </run/secrets/pw);".repeat(50));
     let run_args = words("run -d --network=none --name brief --volume-driver coffer");
     let rest = ["-v", "shop:/run/secrets", "box:1", "sh", "-c", &script];
-    for (args, opens) in [([&run_args[..], &rest].concat(), 50), (words("restart -t 0 brief"), 100)] {
+    for (args, opens) in [([&run_args[..], &rest].concat(), 50), (words("restart -t 0 brief"), 100)]
+    {
         docker(&engine, &args).assert_ok();
         let readers = wait_for("every open is audited", || {
             let readers = as_root(&node, "audit reads --format {{.Times}}:{{.Reader}} pw");
@@ -210,7 +211,7 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
 fn restarts_roll_node_by_node_and_stop_on_failure() {
-    let engines = Engine::together(2);
+    let engines = Engine::start_many(2);
     let manager = node_beside(&engines[0]).with_address();
     let worker = node_beside(&engines[1]).with_address();
     let daemons = [manager.start_cluster(), worker.start()];

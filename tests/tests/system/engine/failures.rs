@@ -26,7 +26,9 @@ fn rejected_container_is_rescheduled_and_survives_an_engine_hang() {
     let health = ["--health-cmd", "true", "--health-interval", "200ms", "--health-timeout", "1s"];
     let args = [&create_args[..], &health, &["localhost/box:1", "sleep", "1000"]].concat();
     wait_until("the cluster supports images", || manager.coffer(&args).code == Some(0));
-    wait_until("both containers run on the engine with the image", || running(&image_engine).len() == 2);
+    wait_until("both containers run on the engine with the image", || {
+        running(&image_engine).len() == 2
+    });
     assert!(states(&manager, "web").contains("Rejected"), "{}", states(&manager, "web"));
     let before = running(&image_engine);
     let are_healthy = || states(&manager, "web").matches("Running").count() == 2;

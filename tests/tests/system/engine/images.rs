@@ -86,7 +86,8 @@ fn exited_container_is_reported_and_removed() {
     let (engine, image, node) = node();
     let daemon = node.start_cluster();
     let create = |name: &str, flags: &[&str], command: &[&str]| {
-        let create_args = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
+        let create_args =
+            ["service", "create", "-d", "--restart-condition", "none", "--name", name];
         let args = [&create_args[..], flags, command].concat();
         wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     };
@@ -145,7 +146,8 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
     docker(&["rm", "base"]);
     let create = |name: &str, flags: &[&str]| {
         let script = "echo up; sleep 1; touch /sick; sleep 1000";
-        let create_args = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
+        let create_args =
+            ["service", "create", "-d", "--restart-condition", "none", "--name", name];
         let args = [&create_args[..], flags, &["box:2", "sh", "-c", script]].concat();
         wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
     };
@@ -208,11 +210,16 @@ fn container_starts_with_its_service_settings() {
     let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
     assert_eq!(container["Labels"]["a"], "b");
     let path = format!("/containers/{}/json", container["Id"].as_str().unwrap());
-    let details: Value = serde_json::from_str(&engine.call("GET", &path, "").unwrap().body).unwrap();
+    let details: Value =
+        serde_json::from_str(&engine.call("GET", &path, "").unwrap().body).unwrap();
     let host_config = &details["HostConfig"];
     assert_eq!(host_config["OomScoreAdj"], 300);
     let port = &host_config["PortBindings"]["80/tcp"][0]["HostPort"];
-    assert_eq!((port, &host_config["ReadonlyRootfs"]), (&"8080".into(), &true.into()), "{host_config}");
+    assert_eq!(
+        (port, &host_config["ReadonlyRootfs"]),
+        (&"8080".into(), &true.into()),
+        "{host_config}"
+    );
     assert!(host_config["Mounts"].to_string().contains("data-1"), "{host_config}");
     // A limit that this kernel does not support must not be dropped silently.
     let is_logged = || daemon.log().contains("ignored some task options");
@@ -263,7 +270,8 @@ fn private_image_is_pulled_with_a_registry_secret() {
     assert_eq!(engine.call("DELETE", &format!("/images/{image}?force=1"), "").unwrap().status, 200);
     let dir = node.scratch().path("client");
     fs::create_dir(&dir).unwrap();
-    let login = format!("{{\"auths\": {{\"{registry_addr}\": {{\"auth\": \"dXNlcjpwYXNzd29yZA==\"}}}}}}");
+    let login =
+        format!("{{\"auths\": {{\"{registry_addr}\": {{\"auth\": \"dXNlcjpwYXNzd29yZA==\"}}}}}}");
     fs::write(dir.join("config.json"), login).unwrap();
     let docker = |args: &[&str]| {
         let mut docker = engine.client();

@@ -9,7 +9,7 @@ use crate::engine::images::containers;
 /// Base64 of `correct horse`.
 const VALUE: &str = "Y29ycmVjdCBob3JzZQ==";
 
-fn make(engine: &Engine, path: &str, body: &Value) {
+fn post(engine: &Engine, path: &str, body: &Value) {
     let response = engine.call("POST", path, &body.to_string()).expect("the engine responds");
     assert!([200, 201].contains(&response.status), "{path}: {response:?}");
 }
@@ -22,13 +22,13 @@ fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let init_request = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": engine.address()});
-    make(&engine, "/swarm/init", &init_request);
+    post(&engine, "/swarm/init", &init_request);
     let labels = json!({"env": "prod"});
     let secret = json!({"Name": "db-password", "Labels": labels, "Data": VALUE});
-    make(&engine, "/secrets/create", &secret);
+    post(&engine, "/secrets/create", &secret);
     let template = json!({"Name": "filled", "Data": VALUE, "Templating": {"Name": "golang"}});
-    make(&engine, "/secrets/create", &template);
-    make(&engine, "/configs/create", &json!({"Name": "web", "Data": VALUE}));
+    post(&engine, "/secrets/create", &template);
+    post(&engine, "/configs/create", &json!({"Name": "web", "Data": VALUE}));
     let socket = format!("unix://{}", engine.socket().display());
     let import = |args: &[&str]| {
         let base_args =
@@ -61,6 +61,6 @@ fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     // The plaintext must not be in the engine's logs or any of its other files.
     let dir =
         engine.socket().parent().expect("the socket has a parent directory").display().to_string();
-    engine.inside(&format!("! grep -rqs 'correct horse' {dir}/data"));
+    engine.run_inside(&format!("! grep -rqs 'correct horse' {dir}/data"));
     daemon.stop();
 }

@@ -13,7 +13,8 @@ use super::images::containers;
 const SLEEPER: &str = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
 
 pub(super) fn running(engine: &Engine) -> Vec<String> {
-    let running = containers(engine).into_iter().filter(|container| container["State"] == "running");
+    let running =
+        containers(engine).into_iter().filter(|container| container["State"] == "running");
     running.filter_map(|container| container["Id"].as_str().map(str::to_owned)).collect()
 }
 
@@ -51,14 +52,21 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
     let joined = stock.join(&stock.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", stock.log());
     managers[0].secret("pw", b"first");
-    let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
+    let create_args =
+        ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
     managers[0].coffer_reading(&["config", "create", "conf", "-"], b"!").assert_ok();
     let nested_targets =
         ["--secret", "source=pw,target=sub/dir/pw", "--config", "source=conf,target=app/conf"];
     let create_args = [&create_args[..], &nested_targets].concat();
     let update_flags = ["--update-parallelism", "0", "--update-monitor", "100ms"];
-    let args = [&create_args[..], &update_flags, &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER]];
-    wait_until("the cluster supports images", || managers[0].coffer(&args.concat()).code == Some(0));
+    let args = [
+        &create_args[..],
+        &update_flags,
+        &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER],
+    ];
+    wait_until("the cluster supports images", || {
+        managers[0].coffer(&args.concat()).code == Some(0)
+    });
     wait_until("each engine runs two containers", || {
         [&stock, &worker_engine].map(|engine| running(engine).len()) == [2, 2]
     });
@@ -69,7 +77,8 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
         let survivor = &managers[(leader + 1) % 3];
         let value = format!("value-{round}");
         wait_until("there is another leader", || {
-            survivor.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code == Some(0)
+            survivor.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code
+                == Some(0)
         });
         let value = format!("{value}{value}!");
         wait_until("all containers read the new value", || {
@@ -84,8 +93,13 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
         daemons[leader] = Some(managers[leader].start());
         wait_until("the restarted manager is a voter again", || cluster::voters(survivor) == 3);
     }
-    assert_eq!(running(&worker_engine), original_ids, "the Coffer worker's containers should not be replaced");
-    let stopped = containers(&stock).into_iter().filter(|container: &Value| container["State"] != "running");
+    assert_eq!(
+        running(&worker_engine),
+        original_ids,
+        "the Coffer worker's containers should not be replaced"
+    );
+    let stopped =
+        containers(&stock).into_iter().filter(|container: &Value| container["State"] != "running");
     assert!(stopped.count() <= 8, "only a few stopped containers should be kept for four slots");
     managers[0].coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("no container is left", || {

@@ -39,24 +39,30 @@ struct Stack {
     name: &'static str,
     page: &'static str,
     /// The text that the page must contain before and after the update.
-    answers: [&'static [&'static str]; 2],
+    expected_texts: [&'static [&'static str]; 2],
 }
 
 const STACKS: [Stack; 3] = [
     Stack {
         name: "wordpress",
         page: "/?rest_route=/",
-        answers: [&["\"name\":\"Shop\"", "alpha.example"], &["\"name\":\"Shop\"", "beta.example"]],
+        expected_texts: [
+            &["\"name\":\"Shop\"", "alpha.example"],
+            &["\"name\":\"Shop\"", "beta.example"],
+        ],
     },
     Stack {
         name: "postgres",
         page: "/",
-        answers: [&["stored alpha, now alpha"], &["stored alpha, now beta"]],
+        expected_texts: [&["stored alpha, now alpha"], &["stored alpha, now beta"]],
     },
     Stack {
         name: "nginx",
         page: "/",
-        answers: [&["release alpha, a key of 13 bytes"], &["release beta, a key of 13 bytes"]],
+        expected_texts: [
+            &["release alpha, a key of 13 bytes"],
+            &["release beta, a key of 13 bytes"],
+        ],
     },
 ];
 
@@ -128,7 +134,7 @@ impl Machine<'_> {
     }
 
     /// Waits until the published port's response to this request contains all of `texts`.
-    fn wait_answered(&self, request: &str, body: &str, texts: &[&str]) {
+    fn wait_for_response(&self, request: &str, body: &str, texts: &[&str]) {
         let address = format!("{}:8080", self.engine.address());
         let request = format!(
             "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/x-www-form-urlencoded\r\n\
@@ -152,18 +158,20 @@ impl Machine<'_> {
         stack.write(&dir, "alpha");
         run("stack deploy -c compose.yml shop");
         if stack.name == "wordpress" {
-            self.wait_answered("POST /wp-admin/install.php?step=2", INSTALL, &["Success!"]);
+            self.wait_for_response("POST /wp-admin/install.php?step=2", INSTALL, &["Success!"]);
         }
-        self.wait_answered(&page, "", stack.answers[0]);
+        self.wait_for_response(&page, "", stack.expected_texts[0]);
         if stack.name == "nginx" {
             self.assert_logging(&dir);
         }
         stack.write(&dir, "beta");
         run("stack deploy -c compose.yml shop");
         wait_empty("old databases", || docker(self.engine, "ps -q -f label=release=alpha"));
-        self.wait_answered(&page, "", stack.answers[1]);
+        self.wait_for_response(&page, "", stack.expected_texts[1]);
         run("stack rm shop");
-        for list_command in ["ps -a --format {{.Names}}", "network ls -f type=custom --format {{.Name}}"] {
+        for list_command in
+            ["ps -a --format {{.Names}}", "network ls -f type=custom --format {{.Name}}"]
+        {
             wait_empty(list_command, || docker(self.engine, list_command));
         }
         for kind in ["service", "secret", "config"] {

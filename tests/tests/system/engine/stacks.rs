@@ -66,7 +66,9 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     let file = machine.node.scratch().path("stack.yml");
     fs::write(&file, STACK).unwrap();
     let deploy = format!("stack deploy --resolve-image never -c {} shop", file.display());
-    assert!(machine.docker(&deploy).stderr.contains("declared as external, but could not be found"));
+    assert!(
+        machine.docker(&deploy).stderr.contains("declared as external, but could not be found")
+    );
     let internal = machine.docker("network create -d overlay --internal proxy");
     assert!(internal.stderr.contains("Internal is not supported"), "{internal:?}");
     assert_eq!(machine.docker("network create -d overlay --attachable proxy").word(), "proxy");
@@ -80,20 +82,29 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     let ports = || machine.docker("service ps --format {{.Ports}} shop_db").assert_ok();
     wait_until("the published port is reported", || ports().contains("->80/tcp"));
     let task = machine.docker("service ps -q shop_db").word();
-    let container =
-        machine.docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}")).word();
+    let container = machine
+        .docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}"))
+        .word();
     assert_eq!(machine.docker(&format!("exec {container} cat /index.html")).word(), "from-db");
-    let coffer_ps =
-        machine.node.coffer(&["service", "ps", "--format", "{{.ContainerID}} {{.Ports}}", "shop_db"]);
+    let coffer_ps = machine.node.coffer(&[
+        "service",
+        "ps",
+        "--format",
+        "{{.ContainerID}} {{.Ports}}",
+        "shop_db",
+    ]);
     assert_eq!(coffer_ps.assert_ok(), format!("{container} {}", ports()));
-    let driver = machine.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
+    let driver =
+        machine.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
     assert_eq!(driver.word(), "local");
     for (flags, expected) in [
         ("--mode replicated-job --replicas 2 --max-concurrent 1", "0/1 (2/2 completed)\n"),
         ("--mode global-job", "0/0 (1/1 completed)\n"),
     ] {
         machine.run_job(flags);
-        assert!(machine.docker("service update --force migrate").assert_ok().contains("job complete"));
+        assert!(
+            machine.docker("service update --force migrate").assert_ok().contains("job complete")
+        );
         assert_eq!(
             machine.docker("service ls -f name=migrate --format {{.Replicas}}").assert_ok(),
             expected
@@ -103,13 +114,15 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     assert!(machine.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
     assert!(machine.docker("stack rm shop").assert_ok().contains("Removing network shop_default"));
     wait_until("the stack has no tasks", || machine.docker("stack ps -q shop").stdout.is_empty());
-    let running = machine.engine.call("GET", "/containers/json", "").expect("the engine responds").body;
+    let running =
+        machine.engine.call("GET", "/containers/json", "").expect("the engine responds").body;
     assert!(!running.contains("shop_web"), "{running}");
     machine.docker("network rm proxy").assert_ok();
     wait_until("the bridges are gone", || !machine.bridges().contains("coffer.network"));
     // Tasks must not reach containers on a network that was not created for them.
     machine.docker("network create private").assert_ok();
-    machine.node
+    machine
+        .node
         .coffer(&[
             "service",
             "create",

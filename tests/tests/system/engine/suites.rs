@@ -84,7 +84,9 @@ fn documented() -> String {
 fn listed(section: &str) -> BTreeSet<&str> {
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
     let rows = rows.inspect(|(tests, reason)| assert!(reason.len() > 2, "{tests} has no reason"));
-    rows.flat_map(|(tests, _)| tests.split('`').step_by(2)).filter(|test| !test.is_empty()).collect()
+    rows.flat_map(|(tests, _)| tests.split('`').step_by(2))
+        .filter(|test| !test.is_empty())
+        .collect()
 }
 
 #[test]
@@ -122,6 +124,10 @@ fn docker_py_failures_match_the_documentation() {
         unlisted.is_empty() && fixed.is_empty(),
         "tests that fail only with Coffer and are not in docs/how-to/docker.md: {unlisted:#?}\nlisted tests that now pass: {fixed:#?}"
     );
-    assert!(section.contains(&coffer.score()), "docs/how-to/docker.md does not say {}", coffer.score());
+    assert!(
+        section.contains(&coffer.score()),
+        "docs/how-to/docker.md does not say {}",
+        coffer.score()
+    );
     daemon.stop();
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use coffer_tests::engine::Engine;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
-use super::tutorial::{TutorialCommand, output_matches, read};
+use super::tutorial::{TutorialCommand, output_matches, parse_guide};
 
 /// The node port for Coffer, because Docker Swarm already uses the default one.
 const PORT: u16 = 2378;
@@ -17,14 +17,14 @@ const READ_ONLY_COMMANDS: [&str; 2] = ["volume ps", "docker exec"];
 
 /// Three machines, and a directory that they share.
 struct Machines {
-    all: Vec<(Engine, Node)>,
-    folder: PathBuf,
+    hosts: Vec<(Engine, Node)>,
+    dir: PathBuf,
 }
 
 impl Machines {
     fn for_test() -> Self {
         let mut machines = Vec::new();
-        for (index, engine) in Engine::together(3).into_iter().enumerate() {
+        for (index, engine) in Engine::start_many(3).into_iter().enumerate() {
             engine.image();
             let node = Node::for_test().on_host(engine.hosts(), index);
             let plugins = node.scratch().path("plugins");
@@ -33,7 +33,9 @@ impl Machines {
             // The engine lists only plugins whose sockets are in this directory. It ignores
             // symlinks.
             let mount_point = "/run/docker/plugins";
-            engine.inside(&format!("mkdir -p {mount_point} && mount --bind {plugins} {mount_point}"));
+            engine.run_inside(&format!(
+                "mkdir -p {mount_point} && mount --bind {plugins} {mount_point}"
+            ));
             let environment = [
                 ("COFFERD_PLUGIN_DIR", plugins),
                 ("COFFERD_DOCKER_HOST", format!("unix://{}", engine.socket().display())),
@@ -44,42 +46,43 @@ impl Machines {
         }
         let dir = machines[0].1.scratch().path("shared");
         fs::create_dir(&dir).unwrap();
-        Self { all: machines, folder: dir }
+        Self { hosts: machines, dir }
     }
 
     /// Runs a shell command on one machine.
     fn run(&self, index: usize, line: &str) -> Run {
-        let (engine, node) = &self.all[index];
+        let (engine, node) = &self.hosts[index];
         let docker = engine.client();
         let coffer = binaries::coffer();
         let programs = [Path::new(docker.get_program()), coffer.as_path()];
         let programs = programs.map(|program| program.parent().unwrap().display().to_string());
         let mut shell = Command::new("sh");
-        shell.args(["-c", line]).current_dir(&self.folder).env_clear();
+        shell.args(["-c", line]).current_dir(&self.dir).env_clear();
         shell
             .env("PATH", format!("{}:/usr/bin:/bin", programs.join(":")))
-            .env("DOCKER_CONFIG", &self.folder)
+            .env("DOCKER_CONFIG", &self.dir)
             .env("DOCKER_HOST", format!("unix://{}", engine.socket().display()))
             .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
         Run::of(&mut shell, b"")
     }
 
     /// Runs a shell command that must succeed, and returns its trimmed output.
-    fn word(&self, index: usize, line: &str) -> String {
+    fn run_ok(&self, index: usize, line: &str) -> String {
         let run = self.run(index, line);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         run.stdout.trim_end().to_owned()
     }
 
     fn init_swarm(&self) {
-        let addresses: Vec<String> = self.all.iter().map(|(engine, _)| engine.address()).collect();
-        self.word(0, &format!("docker swarm init --advertise-addr {}", addresses[0]));
-        let token = self.word(0, "docker swarm join-token -q worker");
+        let addresses: Vec<String> =
+            self.hosts.iter().map(|(engine, _)| engine.address()).collect();
+        self.run_ok(0, &format!("docker swarm init --advertise-addr {}", addresses[0]));
+        let token = self.run_ok(0, "docker swarm join-token -q worker");
         for (index, address) in addresses.iter().enumerate().skip(1) {
             let manager = format!("{}:2377", addresses[0]);
             let join =
                 format!("docker swarm join --advertise-addr {address} --token {token} {manager}");
-            self.word(index, &join);
+            self.run_ok(index, &join);
         }
     }
 
@@ -87,7 +90,7 @@ impl Machines {
     fn run_guide_line(&self, TutorialCommand { host, line, expected }: &TutorialCommand) {
         let hostname = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let line = line
-            .replace("10.0.0.1", &self.all[0].0.address())
+            .replace("10.0.0.1", &self.hosts[0].0.address())
             .replace("service create", "service create --detach --no-resolve-image")
             .replace("nginx:1.27", "box:1 sleep 1000");
         // All test machines share this host's name.
@@ -95,12 +98,12 @@ impl Machines {
             let line = ["host-1", "host-2", "host-3"]
                 .into_iter()
                 .fold(line.clone(), |line, name| line.replace(name, hostname.trim()));
-            squeezed(&line)
+            collapse_whitespace(&line)
         };
         let expected: Vec<String> = expected.iter().map(normalize).collect();
         let run_line = || {
             let run = self.run(host - 1, &line);
-            let stdout = run.stdout.lines().map(squeezed).collect::<Vec<_>>().join("\n");
+            let stdout = run.stdout.lines().map(collapse_whitespace).collect::<Vec<_>>().join("\n");
             Run { stdout, ..run }
         };
         if READ_ONLY_COMMANDS.iter().any(|command| line.contains(command)) {
@@ -111,12 +114,12 @@ impl Machines {
     }
 
     fn containers(&self) -> Vec<String> {
-        (0..self.all.len()).map(|index| self.word(index, "docker ps -q --no-trunc")).collect()
+        (0..self.hosts.len()).map(|index| self.run_ok(index, "docker ps -q --no-trunc")).collect()
     }
 }
 
 /// Collapses whitespace, because column widths depend on their contents.
-fn squeezed(line: &str) -> String {
+fn collapse_whitespace(line: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -125,15 +128,15 @@ fn squeezed(line: &str) -> String {
 fn docker_swarm_guide_works_as_written() {
     let machines = Machines::for_test();
     machines.init_swarm();
-    let daemons: Vec<Daemon<'_>> = machines.all.iter().map(|(_, node)| node.start()).collect();
+    let daemons: Vec<Daemon<'_>> = machines.hosts.iter().map(|(_, node)| node.start()).collect();
     let guide = binaries::source_tree().join("docs/how-to/docker-swarm.md");
-    let (lines, _) = read(&fs::read_to_string(guide).unwrap());
+    let (lines, _) = parse_guide(&fs::read_to_string(guide).unwrap());
     assert!(lines.len() > 10, "{lines:?}");
     for command in &lines {
         machines.run_guide_line(command);
     }
     let before = machines.containers();
-    machines.word(0, "printf third | coffer secret rotate db-password -");
+    machines.run_ok(0, "printf third | coffer secret rotate db-password -");
     let read_secret = "docker exec $(docker ps -q -f volume=shop) cat /run/secrets/db-password";
     for index in 0..3 {
         wait_until("the container reads the new value", || {
@@ -148,7 +151,7 @@ fn docker_swarm_guide_works_as_written() {
     });
     let removal = machines.run(0, "coffer volume rm shop");
     assert!(removal.stderr.contains("volume shop is in use by container web."), "{removal:?}");
-    machines.word(0, "docker service rm web");
+    machines.run_ok(0, "docker service rm web");
     wait_until("the volume is no longer in use", || {
         machines.run(0, "coffer volume rm shop").code == Some(0)
     });

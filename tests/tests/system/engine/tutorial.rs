@@ -23,7 +23,7 @@ pub(super) struct TutorialCommand {
 }
 
 /// Parses the fenced lines that start with a host prompt. Also returns the YAML file listing.
-pub(super) fn read(text: &str) -> (Vec<TutorialCommand>, String) {
+pub(super) fn parse_guide(text: &str) -> (Vec<TutorialCommand>, String) {
     let mut commands = Vec::<TutorialCommand>::new();
     let mut stack = String::new();
     for (index, block) in text.split("```").enumerate().filter(|(index, _)| index % 2 == 1) {
@@ -84,7 +84,7 @@ impl Drop for LastOutput {
 struct Shell<'a> {
     nodes: &'a [Node],
     hosts: &'a Hosts,
-    folder: &'a Path,
+    dir: &'a Path,
     client: &'a Path,
     is_docker: bool,
 }
@@ -110,17 +110,17 @@ impl Shell<'_> {
     fn run(&self, command: &TutorialCommand) -> Run {
         let socket = format!("unix://{}", self.nodes[command.host - 1].socket().display());
         let mut shell = Command::new("sh");
-        shell.args(["-c", &self.line(command)]).current_dir(self.folder).env_clear();
+        shell.args(["-c", &self.line(command)]).current_dir(self.dir).env_clear();
         let coffer = binaries::coffer();
         let path = [coffer.parent().unwrap(), self.client.parent().unwrap()];
         let path = path.map(|dir| dir.display().to_string()).join(":");
-        shell.env("PATH", format!("{path}:/usr/bin:/bin")).env("DOCKER_CONFIG", self.folder);
+        shell.env("PATH", format!("{path}:/usr/bin:/bin")).env("DOCKER_CONFIG", self.dir);
         shell.env("COFFER_HOST", &socket).env("DOCKER_HOST", &socket);
-        Run::of(&mut shell, self.answer(command).as_bytes())
+        Run::of(&mut shell, self.prompt_input(command).as_bytes())
     }
 
     /// Returns the input that the reader would paste at the command's prompt.
-    fn answer(&self, command: &TutorialCommand) -> String {
+    fn prompt_input(&self, command: &TutorialCommand) -> String {
         if !command.line.ends_with("swarm unlock") {
             return String::new();
         }
@@ -134,7 +134,7 @@ impl Shell<'_> {
         self.nodes[0].coffer(&[&["node", "ps", "--no-trunc"][..], &ids].concat()).stdout
     }
 
-    fn look(&self, command: &TutorialCommand) {
+    fn poll_until_match(&self, command: &TutorialCommand) {
         let last = LastOutput::default();
         wait_until(&format!("{command:?}"), || {
             let run = self.run(command);
@@ -148,10 +148,13 @@ impl Shell<'_> {
     fn check(&self, command: &TutorialCommand) {
         let read_only = [" ls", " logs", " inspect"];
         if read_only.iter().any(|verb| command.line.contains(verb)) {
-            return self.look(command);
+            return self.poll_until_match(command);
         }
         let run = self.run(command);
-        assert!(run.code == Some(0) && output_matches(&run, &command.expected), "{command:?}: {run:?}");
+        assert!(
+            run.code == Some(0) && output_matches(&run, &command.expected),
+            "{command:?}: {run:?}"
+        );
     }
 }
 
@@ -177,14 +180,14 @@ fn run_tutorial(is_docker: bool) {
     let mut daemons: Vec<Option<Daemon<'_>>> =
         nodes.iter().map(|node| Some(node.start())).collect();
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/services.md")).unwrap();
-    let (lines, stack) = read(&text);
+    let (lines, stack) = parse_guide(&text);
     assert!(lines.len() > 30 && stack.contains("services:"), "{lines:?}");
     let dir = nodes[0].scratch().path("tutorial");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("stack.yml"), stack).unwrap();
     let client = engine.client().get_program().to_owned();
     let client = Path::new(&client);
-    let shell = Shell { nodes: &nodes, hosts: &hosts, folder: &dir, client, is_docker };
+    let shell = Shell { nodes: &nodes, hosts: &hosts, dir: &dir, client, is_docker };
     for command in
         lines.iter().filter(|command| !(is_docker && command.line.ends_with(COFFER_ONLY_MARKER)))
     {

@@ -74,7 +74,7 @@ pub(crate) fn node_beside(engine: &Engine) -> Node {
     engine.image();
     let node = Node::for_test();
     let plugins = node.scratch().path("plugins");
-    engine.inside(&link_driver(&node));
+    engine.run_inside(&link_driver(&node));
     let environment = [
         ("COFFERD_VOLUMES", "1".to_owned()),
         ("COFFERD_PLUGIN_DIR", plugins.display().to_string()),
@@ -217,13 +217,13 @@ fn compose_v1_and_v2_work_through_coffers_socket() {
     node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_ok();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
-    round(&node, &compose_v1);
+    run_compose_lifecycle(&node, &compose_v1);
     let compose_v2 = conda("docker-compose", "2.40.1").join("bin/docker-compose");
-    round(&node, compose_v2.to_str().unwrap());
+    run_compose_lifecycle(&node, compose_v2.to_str().unwrap());
     daemon.stop();
 }
 
-fn round(node: &Node, compose: &str) {
+fn run_compose_lifecycle(node: &Node, compose: &str) {
     let run = |script: &str| run_script(node, compose, &node.socket(), script);
     let output = |script: &str| {
         let run = run(script);

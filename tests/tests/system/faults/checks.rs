@@ -2,34 +2,37 @@
 
 use super::history::{Call, CallKind, CallResult};
 use super::order::violations;
-use super::wgl::{Verdict, judge};
+use super::wgl::{Verdict, check_linearizable};
 
 fn write(start: u64, end: u64, value: u64, version: u32, index: u64) -> Call {
     let result = Some(CallResult { version, index });
-    Call { client: 0, manager: 0, key: 0, start, end, what: CallKind::Write { value, answer: result } }
+    Call { client: 0, manager: 0, key: 0, start, end, kind: CallKind::Write { value, result } }
 }
 
 fn lost(start: u64, value: u64) -> Call {
-    let kind = CallKind::Write { value, answer: None };
-    Call { client: 1, manager: 0, key: 0, start, end: u64::MAX, what: kind }
+    let kind = CallKind::Write { value, result: None };
+    Call { client: 1, manager: 0, key: 0, start, end: u64::MAX, kind }
 }
 
 fn read(start: u64, end: u64, value: u64, version: u32, index: u64) -> Call {
-    let kind = CallKind::Read { value, answer: CallResult { version, index } };
-    Call { client: 2, manager: 0, key: 0, start, end, what: kind }
+    let kind = CallKind::Read { value, result: CallResult { version, index } };
+    Call { client: 2, manager: 0, key: 0, start, end, kind }
 }
 
 fn assert_valid(calls: &[Call]) {
     assert_eq!(violations(calls), Vec::<String>::new());
-    assert_eq!(judge(calls), Verdict::Linearizable);
+    assert_eq!(check_linearizable(calls), Verdict::Linearizable);
 }
 
 /// Asserts that the version-based checker reports a violation containing `word`. The search-based
 /// checker must find a violation if and only if `is_seen_without_versions` is set.
 fn assert_violation(calls: &[Call], word: &str, is_seen_without_versions: bool) {
     let messages = violations(calls);
-    assert!(messages.iter().any(|message| message.contains(word)), "expected {word:?}: {messages:?}");
-    assert_eq!(judge(calls) == Verdict::NotLinearizable, is_seen_without_versions);
+    assert!(
+        messages.iter().any(|message| message.contains(word)),
+        "expected {word:?}: {messages:?}"
+    );
+    assert_eq!(check_linearizable(calls) == Verdict::NotLinearizable, is_seen_without_versions);
 }
 
 #[test]

@@ -68,7 +68,7 @@ pub fn run_during(nodes: &[Node], action: impl FnOnce()) -> (Vec<Call>, Vec<Stri
             }
         }
     }
-    stuck.extend((0..KEYS).filter_map(|key| final_client.differs(key)));
+    stuck.extend((0..KEYS).filter_map(|key| final_client.find_disagreement(key)));
     (calls, stuck)
 }
 
@@ -99,12 +99,13 @@ impl Client {
         let path = "/coffer.v1.Configs/Create";
         let start = micros(self.start);
         let response = self.wires[0].call_within(PROGRESS_TIMEOUT, path, request.encode_to_vec());
-        let response = response.expect("the manager responds in time").expect("the config is created");
+        let response =
+            response.expect("the manager responds in time").expect("the config is created");
         let response = CreateSecretsResponse::decode(&response[..]).expect("the response decodes");
         let result = Some(CallResult { version: 1, index: response.index });
-        let kind = CallKind::Write { value: 0, answer: result };
+        let kind = CallKind::Write { value: 0, result };
         let end = micros(self.start);
-        Call { client: self.number, manager: 0, key, start, end, what: kind }
+        Call { client: self.number, manager: 0, key, start, end, kind }
     }
 
     fn work(self, is_over: &AtomicBool, next_value: &AtomicU64) -> Vec<Call> {
@@ -115,7 +116,7 @@ impl Client {
             let manager = rng.below(self.wires.len());
             if rng.below(3) == 0 {
                 let value = next_value.fetch_add(1, Ordering::Relaxed);
-                calls.push(self.write(key, manager, value, rng.bytes(), rng.toss()));
+                calls.push(self.write(key, manager, value, rng.bytes(), rng.next_bool()));
             } else {
                 calls.extend(self.read(key, manager));
             }
@@ -153,8 +154,8 @@ impl Client {
         let resend = || if is_sent_again { send((manager + 1) % self.wires.len()) } else { None };
         let result = send(manager).or_else(resend);
         let end = if result.is_some() { micros(self.start) } else { u64::MAX };
-        let kind = CallKind::Write { value, answer: result };
-        Call { client: self.number, manager, key, start, end, what: kind }
+        let kind = CallKind::Write { value, result };
+        Call { client: self.number, manager, key, start, end, kind }
     }
 
     fn read(&self, key: usize, manager: usize) -> Option<Call> {
@@ -168,17 +169,18 @@ impl Client {
         let config = response.value?;
         let value = std::str::from_utf8(&config.data).ok()?.parse().ok()?;
         let result = CallResult { version: config.current, index: response.index };
-        let kind = CallKind::Read { value, answer: result };
-        Some(Call { client: self.number, manager, key, start, end, what: kind })
+        let kind = CallKind::Read { value, result };
+        Some(Call { client: self.number, manager, key, start, end, kind })
     }
 
     /// Reports any disagreement between the managers about a key, once writes have stopped.
-    fn differs(&self, key: usize) -> Option<String> {
+    fn find_disagreement(&self, key: usize) -> Option<String> {
         let request = InspectSecretRequest { reference: name(key) };
         let path = "/coffer.v1.Configs/Inspect";
         let configs = self.wires.iter().map(|wire| {
             self.retry(|| {
-                let response = wire.call_within(CALL_TIMEOUT, path, request.encode_to_vec())?.ok()?;
+                let response =
+                    wire.call_within(CALL_TIMEOUT, path, request.encode_to_vec())?.ok()?;
                 InspectSecretResponse::decode(&response[..]).ok()?.value
             })
         });
@@ -201,7 +203,7 @@ impl Client {
             let id = coffer_tests::scratch::random_number().to_le_bytes().repeat(2);
             let id = id.try_into().expect("two u64 values are 16 bytes");
             calls.push(self.write(key, manager, value, id, false));
-            calls.last().and_then(Call::answer)
+            calls.last().and_then(Call::result)
         })?;
         Some(calls)
     }

@@ -12,16 +12,16 @@ pub struct Call {
     pub start: u64,
     /// The time at which the call completed, or `u64::MAX` if its outcome is unknown.
     pub end: u64,
-    pub what: CallKind,
+    pub kind: CallKind,
 }
 
 /// A read or a write. Each value is written only once, so it identifies its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
     /// The written value, and the version number and log index from the response.
-    Write { value: u64, answer: Option<CallResult> },
+    Write { value: u64, result: Option<CallResult> },
     /// The value that was read. Reads without a response are not recorded.
-    Read { value: u64, answer: CallResult },
+    Read { value: u64, result: CallResult },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,20 +32,20 @@ pub struct CallResult {
 
 impl Call {
     pub fn value(&self) -> u64 {
-        match self.what {
+        match self.kind {
             CallKind::Write { value, .. } | CallKind::Read { value, .. } => value,
         }
     }
 
-    pub fn answer(&self) -> Option<CallResult> {
-        match self.what {
-            CallKind::Write { answer: result, .. } => result,
-            CallKind::Read { answer: result, .. } => Some(result),
+    pub fn result(&self) -> Option<CallResult> {
+        match self.kind {
+            CallKind::Write { result, .. } => result,
+            CallKind::Read { result, .. } => Some(result),
         }
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(self.what, CallKind::Write { .. })
+        matches!(self.kind, CallKind::Write { .. })
     }
 }
 

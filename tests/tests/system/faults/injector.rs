@@ -36,7 +36,12 @@ pub fn inject_faults(cluster: &FaultyCluster, rng: &mut SeededRng, length: Durat
     cluster.wait_until_recovered();
 }
 
-fn run_fault_rounds(cluster: &FaultyCluster, rng: &mut SeededRng, start: Instant, length: Duration) {
+fn run_fault_rounds(
+    cluster: &FaultyCluster,
+    rng: &mut SeededRng,
+    start: Instant,
+    length: Duration,
+) {
     let mut round = 0;
     // Each kind of fault occurs once every `KINDS` rounds, in random order.
     let mut kinds: Vec<usize> = Vec::new();
@@ -46,7 +51,7 @@ fn run_fault_rounds(cluster: &FaultyCluster, rng: &mut SeededRng, start: Instant
         }
         let kind = kinds.swap_remove(rng.below(kinds.len()));
         let victim = victim(cluster, rng);
-        let description = one(cluster, rng, kind, victim);
+        let description = inject_fault(cluster, rng, kind, victim);
         println!("{:>6} ms: {description}", start.elapsed().as_millis());
         sleep(Duration::from_millis(
             u64::try_from(500 + rng.below(FAULT_DURATION_MS)).expect("the duration fits in u64"),
@@ -64,22 +69,27 @@ fn run_fault_rounds(cluster: &FaultyCluster, rng: &mut SeededRng, start: Instant
 /// Picks the leader half of the time, and a random manager otherwise.
 fn victim(cluster: &FaultyCluster, rng: &mut SeededRng) -> usize {
     let random_index = rng.below(cluster.nodes.len());
-    if rng.toss() { cluster.leader().unwrap_or(random_index) } else { random_index }
+    if rng.next_bool() { cluster.leader().unwrap_or(random_index) } else { random_index }
 }
 
-fn one(cluster: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) -> String {
+fn inject_fault(
+    cluster: &FaultyCluster,
+    rng: &mut SeededRng,
+    kind: usize,
+    victim: usize,
+) -> String {
     let count = cluster.nodes.len();
     let others = || (0..count).filter(move |other| *other != victim);
     match kind {
         0 | 1 => {
             cluster.kill(victim);
-            if rng.toss() {
+            if rng.next_bool() {
                 cluster.start(victim);
             }
             format!("{victim} is killed")
         }
         2 => {
-            cluster.end(victim);
+            cluster.stop(victim);
             cluster.start(victim);
             format!("{victim} is stopped and started")
         }
@@ -137,13 +147,13 @@ fn one(cluster: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize)
             faketime::step(&cluster.nodes[victim], seconds);
             format!("the clock of {victim} steps by {seconds} s")
         }
-        _ => disk(cluster, rng, kind),
+        _ => inject_disk_fault(cluster, rng, kind),
     }
 }
 
 /// Injects a disk fault on the manager that has the fault-injecting disk, and returns a description
 /// of the fault.
-fn disk(cluster: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
+fn inject_disk_fault(cluster: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
     let (manager, disk) = cluster.disk();
     let description = match kind {
         12 | 14 => {

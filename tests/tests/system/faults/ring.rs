@@ -4,7 +4,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use coffer_tests::disk::random::SeededRng;
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::proxy::{Proxies, Rule};
 use coffer_tests::{BadDisk, Daemon, Node, faketime, wait_until};
 use rustix::process::Signal;
@@ -26,7 +26,8 @@ pub struct FaultyCluster<'a> {
 /// advertises its proxy's address instead of its own.
 pub fn nodes<const COUNT: usize>() -> Vec<Node> {
     let prepare = |node: Node| {
-        let node = node.with_address().behind(&own_address()).with_log_segments_of(1 << 20);
+        let node =
+            node.with_address().behind_proxy(&unique_address()).with_log_segments_of(1 << 20);
         let environment = faketime::environment(&node);
         node.with_environment(environment)
     };
@@ -124,7 +125,7 @@ impl<'a> FaultyCluster<'a> {
     }
 
     /// Stops a manager with SIGTERM and waits for it to exit.
-    pub fn end(&self, index: usize) {
+    pub fn stop(&self, index: usize) {
         let mut daemon = self.daemon(index);
         if let Some(disk) = self.disk_of(index) {
             disk.set(|faults| faults.heal());

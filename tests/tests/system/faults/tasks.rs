@@ -98,11 +98,12 @@ impl Drop for SupervisedCluster<'_> {
 }
 
 /// Creates a directory that every task can see and write to.
-fn open_folder() -> PathBuf {
+fn create_shared_dir() -> PathBuf {
     let target_dir = coffer_tests::binaries::target_dir();
     // Tasks have private temporary directories, so they cannot see a build directory that is inside
     // one of the host's.
-    let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|temp_dir| target_dir.starts_with(temp_dir));
+    let is_hidden =
+        ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|temp_dir| target_dir.starts_with(temp_dir));
     let parent = if is_hidden { Path::new("/var/cache") } else { &target_dir };
     let dir = parent.join(coffer_tests::scratch::random_name());
     fs::create_dir_all(&dir).unwrap();
@@ -146,7 +147,7 @@ fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
 #[ignore = "needs root: run .ci/run"]
 fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let hosts = Hosts::for_test(3);
-    let dir = open_folder();
+    let dir = create_shared_dir();
     let log = dir.join("log");
     let reader = reader::command(log.to_str());
     let nodes: Vec<Node> = (0..3).map(|i| Node::for_test().on_host(&hosts, i)).collect();
@@ -171,7 +172,8 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let other_args = ["--name", "other", "--secret", "c", "--", "sleep", "1000000"];
     first.coffer(&[&create_args[..], &other_args].concat()).assert_ok();
     let output = || parse_reader_output(&fs::read_to_string(&log).unwrap());
-    let readers_of = |value: &str| output().0.iter().filter(|reading| reading.value == value).count();
+    let readers_of =
+        |value: &str| output().0.iter().filter(|reading| reading.value == value).count();
     wait_until("all tasks read the first value", || readers_of("v0") >= 3);
     let is_over = AtomicBool::new(false);
     let rotations = AtomicUsize::new(0);

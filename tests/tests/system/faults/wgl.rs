@@ -18,7 +18,7 @@ pub enum Verdict {
 }
 
 /// Checks whether the calls on a single key are linearizable.
-pub fn judge(calls: &[Call]) -> Verdict {
+pub fn check_linearizable(calls: &[Call]) -> Verdict {
     let mut calls = calls.to_vec();
     // A write with an unknown outcome can be dropped if it was never read.
     let read_values: HashSet<u64> =
@@ -73,14 +73,16 @@ impl Search<'_> {
 
     /// Returns whether every completed call has been added to the order.
     fn is_over(&self, ordered: &[u64]) -> bool {
-        (0..self.calls.len()).all(|index| is_set(ordered, index) || self.calls[index].end == u64::MAX)
+        (0..self.calls.len())
+            .all(|index| is_set(ordered, index) || self.calls[index].end == u64::MAX)
     }
 
     /// Returns the first call, at index `from` or later, that may be ordered next and leads to a
     /// state that the search has not visited.
     fn next(&mut self, ordered: &[u64], value: u64, from: usize) -> Option<usize> {
         let is_pending = |index: &usize| !is_set(ordered, *index);
-        let first_end = (0..self.calls.len()).filter(is_pending).map(|index| self.calls[index].end).min()?;
+        let first_end =
+            (0..self.calls.len()).filter(is_pending).map(|index| self.calls[index].end).min()?;
         for index in (from..self.calls.len()).filter(is_pending) {
             let call = &self.calls[index];
             if call.start > first_end {

@@ -103,7 +103,8 @@ fn frame_floods_on_the_socket_use_little_memory() {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
         connection.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
         connection.write_all(&[PREFACE, &settings, &first_frame].concat()).unwrap();
-        let accepted = (0..100_000).take_while(|count| connection.write_all(&next_frames(*count)).is_ok());
+        let accepted =
+            (0..100_000).take_while(|count| connection.write_all(&next_frames(*count)).is_ok());
         println!("{case}: {} accepted", accepted.count());
     }
     let growth_kib = kib(&daemon, "VmHWM") - before;
@@ -122,7 +123,8 @@ fn idle_connections_are_evicted_for_active_clients() {
     raise_descriptor_limit(4_096);
     let mut idle_connections = Vec::new();
     let mut slow_connection = None;
-    let count_override = std::env::var(STORM_VARIABLE).ok().map(|count| count.parse::<usize>().unwrap());
+    let count_override =
+        std::env::var(STORM_VARIABLE).ok().map(|count| count.parse::<usize>().unwrap());
     for count in 0..count_override.unwrap_or(TOO_MANY) {
         let connection = wait_for("room in the backlog", || connect_nonblocking(&node).ok());
         match count % 3 {
@@ -144,7 +146,8 @@ fn idle_connections_are_evicted_for_active_clients() {
     let mut bytes = PREFACE.iter();
     // A connection that trickles single bytes gets no more time than the others.
     wait_until("the first connection is closed", || {
-        let is_closed = bytes.next().is_some_and(|byte| slow_connection.write_all(&[*byte]).is_err());
+        let is_closed =
+            bytes.next().is_some_and(|byte| slow_connection.write_all(&[*byte]).is_err());
         std::thread::sleep(Duration::from_millis(400));
         is_closed
     });
@@ -206,8 +209,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let stream = tokio::net::UnixStream::connect(node.socket()).await.unwrap();
-            let flood =
-                flood_with_data(stream, "/coffer.v1.Secrets/List", 60, 4 << 20, 240 << 20);
+            let flood = flood_with_data(stream, "/coffer.v1.Secrets/List", 60, 4 << 20, 240 << 20);
             tokio::time::timeout(Duration::from_secs(5), flood).await
         })
     });

@@ -94,7 +94,10 @@ fn malformed_http1_requests_get_clear_errors() {
     }
     // The daemon may honor either length header, but must never serve a smuggled request.
     let response = send_request(&node, smuggled);
-    assert!(response.matches("HTTP/1.1").count() <= 2 && !response.contains("200 OK"), "{response}");
+    assert!(
+        response.matches("HTTP/1.1").count() <= 2 && !response.contains("200 OK"),
+        "{response}"
+    );
     let growth_kib = kib(&daemon, "VmHWM") - before;
     assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");

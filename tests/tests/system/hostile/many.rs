@@ -117,7 +117,11 @@ fn cost_per_secret_stays_constant_as_the_store_grows() {
         times.sort_unstable();
         times[times.len() / 2]
     };
-    println!("{secrets} secrets: {growth_kib} KiB; batches: {:?}, then {:?}", median(early_times), median(late_times));
+    println!(
+        "{secrets} secrets: {growth_kib} KiB; batches: {:?}, then {:?}",
+        median(early_times),
+        median(late_times)
+    );
     // Work proportional to the total number of secrets would take seven times as long.
     assert!(median(late_times) < median(early_times) * 5 + Duration::from_millis(200));
     let limit_kib = (16 << 10) + SECRET_KIB_MAX * u64::try_from(secrets).unwrap();

@@ -106,7 +106,7 @@ impl Api<'_> {
 
     /// Returns everything received until the connection closes, or an empty string if the client is
     /// rejected.
-    fn ask(&self, client: &Pair, request: &str, body: &str) -> String {
+    fn request(&self, client: &Pair, request: &str, body: &str) -> String {
         let exchange = async {
             let mut response = Vec::new();
             self.send(client, request, body).await?.read_to_end(&mut response).await?;
@@ -116,7 +116,7 @@ impl Api<'_> {
     }
 
     fn accepts(&self, client: &Pair) -> bool {
-        self.ask(client, "GET /_ping", "").contains("200 OK")
+        self.request(client, "GET /_ping", "").contains("200 OK")
     }
 
     /// Opens an event stream and waits for its status line. Returns `None` if the client is
@@ -144,7 +144,11 @@ impl Api<'_> {
 }
 
 /// Issues a server certificate, and configures the node to serve the API with it.
-fn serving(node: Node, ca: &Ca, customize: impl FnOnce(&mut CertificateParams, IpAddr)) -> (Node, Pair) {
+fn with_tls_api(
+    node: Node,
+    ca: &Ca,
+    customize: impl FnOnce(&mut CertificateParams, IpAddr),
+) -> (Node, Pair) {
     let ip: IpAddr = node.address().unwrap().rsplit_once(':').unwrap().0.parse().unwrap();
     let pair = ca.issue("manager", |params| customize(params, ip));
     let file = |name: &str, text: String| {
@@ -178,8 +182,8 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
         params.subject_alt_names = vec![SanType::IpAddress(ip)];
     };
     // Like many real certificates, these have no extended key usage.
-    let (first, first_pair) = serving(first, &ca, add_ip_san);
-    let (second, second_pair) = serving(second, &ca, add_ip_san);
+    let (first, first_pair) = with_tls_api(first, &ca, add_ip_san);
+    let (second, second_pair) = with_tls_api(second, &ca, add_ip_san);
     let nodes = [first, second];
     let _daemons = cluster::form(&nodes);
     let [leader, follower] = &nodes;
@@ -197,7 +201,8 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     assert!(status.contains("silent (serial number 4A3F)"), "{status}");
     assert!(!status.contains("laptop"), "{status}");
 
-    let create = || api.ask(&laptop, "POST /secrets/create", r#"{"Name":"remote","Data":"eA=="}"#);
+    let create =
+        || api.request(&laptop, "POST /secrets/create", r#"{"Name":"remote","Data":"eA=="}"#);
     assert!(
         create().contains("403 Forbidden"),
         "a new cluster should grant the CA's clients no permissions"

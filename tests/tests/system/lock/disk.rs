@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use coffer_storage::dir::RealDir;
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::RealFolder;
 use coffer_storage::keyring::Keyring;
 use coffer_storage::log::{LogKey, verify};
 use coffer_storage::node::Membership;
@@ -32,7 +32,10 @@ fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
 #[track_caller]
 fn assert_nowhere(node: &Node, description: &str, needle: &[u8]) {
     for (name, bytes) in files(&node.state_dir()) {
-        assert!(!bytes.windows(needle.len()).any(|window| window == needle), "{description} is in {name}");
+        assert!(
+            !bytes.windows(needle.len()).any(|window| window == needle),
+            "{description} is in {name}"
+        );
     }
 }
 
@@ -70,10 +73,11 @@ fn locked_disk_holds_no_plaintext_key() {
     let keyring = Keyring::parse(disk_key.expose(), &membership.context(), &read("keyring"));
     assert!(keyring.is_ok(), "the keyring should be sealed under the new key");
     // The whole log is re-encrypted, and nothing remains under the old key.
-    let log_dir = RealFolder::open(&cluster_dir.join("log")).unwrap();
+    let log_dir = RealDir::open(&cluster_dir.join("log")).unwrap();
     let log_key =
         |bytes| LogKey { context: membership.context(), disk_key: Arc::new(disk_key_from(bytes)) };
-    verify(&log_dir, &log_key(disk_key.expose()), &|| true).expect("the log opens with the new key");
+    verify(&log_dir, &log_key(disk_key.expose()), &|| true)
+        .expect("the log opens with the new key");
     assert!(verify(&log_dir, &log_key(before.disk_key.expose()), &|| true).is_err());
     let spares = fs::read_dir(cluster_dir.join("log")).unwrap().map(|entry| entry.unwrap());
     let spares = spares.filter(|entry| entry.file_name().to_string_lossy().starts_with("spare"));

@@ -70,7 +70,8 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     assert_eq!(names, "kept-after\nkept-before\n");
     try_unlock(&node, &key).refused("Error: swarm is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
-    let attempts = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
+    let attempts =
+        audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
     // Expect three wrong keys, the correct key, and at least one attempt by another user.
     assert!(attempts.count() >= 5, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
@@ -178,7 +179,8 @@ fn rejected_swarm_update_changes_nothing() {
         [&["--backup-every", "6h", "--backup-dir", "not/absolute"][..], &["--backup-keep", "1"]]
     {
         let args =
-            [&["swarm", "update", "--external-ca", external_ca, "--autolock=false"], extra_flags].concat();
+            [&["swarm", "update", "--external-ca", external_ca, "--autolock=false"], extra_flags]
+                .concat();
         let run = node.coffer(&args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{run:?}");
         assert!(!docker(&node, "GET /swarm", "").contains("192.0.2.1"));

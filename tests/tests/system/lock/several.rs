@@ -22,8 +22,7 @@ fn cofferd_at(node: &Node, addr: &str) -> Command {
             None => command.env_remove(name),
         };
     }
-    command
-        .args(base.get_args().map(|arg| if arg == "127.0.0.1:0" { addr.as_ref() } else { arg }));
+    command.args(base.get_args().map(|arg| if arg == "127.0.0.1:0" { addr.as_ref() } else { arg }));
     command
 }
 
@@ -58,7 +57,9 @@ fn nodes(count: usize) -> Vec<Node> {
 #[test]
 fn autolock_and_key_rotation_apply_to_every_manager() {
     let nodes = nodes(4);
-    let [node1, node2, node3, node4] = nodes.as_slice() else { unreachable!("there are four nodes") };
+    let [node1, node2, node3, node4] = nodes.as_slice() else {
+        unreachable!("there are four nodes")
+    };
     let daemon1 = node1.start_cluster();
     let daemon2 = join(node1, node2);
     let address = free_address();

@@ -60,8 +60,8 @@ impl Pages {
 
     #[track_caller]
     fn value(&self, expression: &str) -> Value {
-        let mut evaluator = Evaluator { pages: self, words: words(expression) };
-        let value = evaluator.both();
+        let mut evaluator = Evaluator { pages: self, words: tokenize(expression) };
+        let value = evaluator.conjunction();
         assert!(evaluator.words.is_empty(), "{expression}: unparsed tokens: {:?}", evaluator.words);
         value
     }
@@ -100,7 +100,7 @@ fn labels(text: &str) -> Labels {
 
 /// Splits an expression into tokens, in reverse order. Text in braces or brackets is a single
 /// token.
-fn words(text: &str) -> Vec<String> {
+fn tokenize(text: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut rest = text.trim();
     while let Some(first) = rest.chars().next() {
@@ -135,7 +135,7 @@ impl Evaluator<'_> {
         is_next
     }
 
-    fn both(&mut self) -> Value {
+    fn conjunction(&mut self) -> Value {
         let mut left = self.comparison();
         while self.consume("and") {
             let Value::Samples(right) = self.comparison() else { panic!("`and` needs samples") };
@@ -151,7 +151,7 @@ impl Evaluator<'_> {
             if self.consume(word) {
                 let right = self.sum();
                 // Samples that satisfy the comparison keep their value.
-                return paired(left, right, |a, b| compare(a, b).then_some(a));
+                return apply_binary(left, right, |a, b| compare(a, b).then_some(a));
             }
         }
         left
@@ -161,9 +161,9 @@ impl Evaluator<'_> {
         let mut left = self.product();
         loop {
             if self.consume("+") {
-                left = paired(left, self.product(), |a, b| Some(a + b));
+                left = apply_binary(left, self.product(), |a, b| Some(a + b));
             } else if self.consume("-") {
-                left = paired(left, self.product(), |a, b| Some(a - b));
+                left = apply_binary(left, self.product(), |a, b| Some(a - b));
             } else {
                 return left;
             }
@@ -171,21 +171,21 @@ impl Evaluator<'_> {
     }
 
     fn product(&mut self) -> Value {
-        let mut left = self.one();
+        let mut left = self.operand();
         while self.consume("*") {
-            left = paired(left, self.one(), |a, b| Some(a * b));
+            left = apply_binary(left, self.operand(), |a, b| Some(a * b));
         }
         left
     }
 
-    fn one(&mut self) -> Value {
+    fn operand(&mut self) -> Value {
         let word = self.words.pop().expect("an operand follows");
         if let Ok(number) = word.parse() {
             return Value::Number(number);
         }
         match word.as_str() {
             "(" => {
-                let inner = self.both();
+                let inner = self.conjunction();
                 assert!(self.consume(")"));
                 inner
             }
@@ -200,12 +200,12 @@ impl Evaluator<'_> {
                 while !self.consume(")") {
                     self.words.pop();
                 }
-                self.one()
+                self.operand()
             }
-            "abs" => match self.one() {
-                Value::Samples(samples) => {
-                    Value::Samples(samples.into_iter().map(|(labels, value)| (labels, value.abs())).collect())
-                }
+            "abs" => match self.operand() {
+                Value::Samples(samples) => Value::Samples(
+                    samples.into_iter().map(|(labels, value)| (labels, value.abs())).collect(),
+                ),
                 Value::Number(number) => Value::Number(number.abs()),
             },
             "changes" | "increase" | "rate" => self.over_time(&word),
@@ -246,7 +246,8 @@ impl Evaluator<'_> {
         let newest = scrapes.last().expect("there is a page");
         let elapsed_secs = (self.pages.now() - self.pages.0[0].0).max(1.0);
         let evaluate = |labels: &Labels| {
-            let values: Vec<f64> = scrapes.iter().filter_map(|scrape| scrape.get(labels).copied()).collect();
+            let values: Vec<f64> =
+                scrapes.iter().filter_map(|scrape| scrape.get(labels).copied()).collect();
             let steps = values.windows(2).map(|pair| pair[1] - pair[0]);
             match function {
                 "changes" => f64::from(
@@ -263,7 +264,7 @@ impl Evaluator<'_> {
 
 /// Applies a binary operator to two scalars, to a scalar and each sample, or to samples with
 /// matching labels.
-fn paired(left: Value, right: Value, op: impl Fn(f64, f64) -> Option<f64>) -> Value {
+fn apply_binary(left: Value, right: Value, op: impl Fn(f64, f64) -> Option<f64>) -> Value {
     let samples = match (left, right) {
         (Value::Number(a), Value::Number(b)) => {
             return Value::Number(op(a, b).expect("numbers are not compared here"));
@@ -275,7 +276,8 @@ fn paired(left: Value, right: Value, op: impl Fn(f64, f64) -> Option<f64>) -> Va
             b.into_iter().filter_map(|(labels, b)| Some((labels, op(a, b)?))).collect()
         }
         (Value::Samples(a), Value::Samples(b)) => {
-            let matched = a.into_iter().filter_map(|(labels, a)| Some((op(a, *b.get(&labels)?)?, labels)));
+            let matched =
+                a.into_iter().filter_map(|(labels, a)| Some((op(a, *b.get(&labels)?)?, labels)));
             matched.map(|(value, labels)| (labels, value)).collect()
         }
     };
@@ -288,7 +290,8 @@ fn quantile(fraction: f64, buckets: &BTreeMap<Labels, f64>) -> Value {
         "+Inf" => f64::INFINITY,
         number => number.parse().expect("a number"),
     };
-    let mut buckets: Vec<_> = buckets.iter().map(|(labels, count)| (bound(labels), *count)).collect();
+    let mut buckets: Vec<_> =
+        buckets.iter().map(|(labels, count)| (bound(labels), *count)).collect();
     buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
     let total = buckets.last().map_or(0.0, |last| last.1);
     let bucket = buckets.iter().find(|(_, count)| total > 0.0 && *count >= fraction * total);

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::metrics::{start, start_at};
 
-fn answer(status: u16, body: &str) -> HttpResponse {
+fn response(status: u16, body: &str) -> HttpResponse {
     HttpResponse { status, body: body.to_owned() }
 }
 
@@ -17,18 +17,18 @@ fn answer(status: u16, body: &str) -> HttpResponse {
 fn node_is_live_immediately_and_ready_once_serving() {
     let node = Node::for_test();
     let (daemon, addr) = start(&node);
-    assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
+    assert_eq!(http_get(&addr, "/healthz"), response(200, "alive\n"));
     let unready = http_get(&addr, "/readyz");
     assert_eq!(unready.status, 503);
     assert!(unready.body.contains("not in a cluster: run coffer cluster init"), "{unready:?}");
     node.coffer(&["cluster", "init", "--autolock"]).assert_ok();
-    assert_eq!(http_get(&addr, "/readyz"), answer(200, "ready\n"));
+    assert_eq!(http_get(&addr, "/readyz"), response(200, "ready\n"));
     assert_eq!(http_get(&addr, "/nothing").status, 404);
     let key = node.coffer(&["cluster", "unlock-key", "-q"]).word();
     daemon.stop();
 
     let daemon = start_at(&node, &addr);
-    assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
+    assert_eq!(http_get(&addr, "/healthz"), response(200, "alive\n"));
     let unready = http_get(&addr, "/readyz");
     assert!(unready.status == 503 && unready.body.contains("locked"), "{unready:?}");
     let page = http_get(&addr, "/metrics").body;
@@ -70,7 +70,7 @@ fn manager_without_quorum_is_live_but_not_ready() {
         let unready = http_get(&addr, "/readyz");
         unready.status == 503 && unready.body.contains("no leader is known")
     });
-    assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
+    assert_eq!(http_get(&addr, "/healthz"), response(200, "alive\n"));
     wait_until("the metric reports no leader", || {
         http_get(&addr, "/metrics").body.contains("\ncoffer_raft_leader_known 0\n")
     });

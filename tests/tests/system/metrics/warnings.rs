@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{join, token};
 use coffer_tests::http::try_http_get;
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::warnings::{WARNINGS, Warning};
 use coffer_tests::{Daemon, Node, faketime, wait_until, wait_until_lasting};
 use rustix::process::Signal;
@@ -51,7 +51,7 @@ impl<'a> WatchedNode<'a> {
     fn start(node: &'a Node, args: &[&str]) -> Self {
         let watched = Self {
             node,
-            metrics: own_address(),
+            metrics: unique_address(),
             daemon: RefCell::default(),
             pages: RefCell::default(),
             since: Instant::now(),
@@ -76,7 +76,7 @@ impl<'a> WatchedNode<'a> {
         self.daemon.borrow().as_ref().expect("the daemon is running").signal(signal);
     }
 
-    fn end(&self) {
+    fn stop(&self) {
         self.daemon.take().expect("the daemon is running").stop();
     }
 
@@ -98,7 +98,7 @@ impl<'a> WatchedNode<'a> {
     }
 
     fn reports(&self, row: &Warning) -> bool {
-        self.warnings().iter().any(|(text, urgent)| row.is(text) && *urgent == row.is_urgent)
+        self.warnings().iter().any(|(text, urgent)| row.matches(text) && *urgent == row.is_urgent)
     }
 
     /// Returns whether `coffer doctor` reports the same warning on this node.
@@ -110,7 +110,8 @@ impl<'a> WatchedNode<'a> {
         let grade = if row.is_urgent { "bad" } else { "poor" };
         report["Findings"].as_array().is_some_and(|findings| {
             findings.iter().any(|finding| {
-                finding["Grade"] == grade && row.is(finding["Message"].as_str().unwrap_or_default())
+                finding["Grade"] == grade
+                    && row.matches(finding["Message"].as_str().unwrap_or_default())
             })
         })
     }
@@ -159,7 +160,7 @@ fn wait_for_warning(text: &str, nodes: &[&WatchedNode<'_>]) {
 #[track_caller]
 fn kinds(node: &WatchedNode<'_>) -> BTreeSet<&'static str> {
     let row = |text: &str| {
-        let row = WARNINGS.iter().find(|row| row.is(text));
+        let row = WARNINGS.iter().find(|row| row.matches(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
     };
     // Exclude this warning, because each manager reports it only about itself.

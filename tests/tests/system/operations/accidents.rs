@@ -29,7 +29,7 @@ impl Cluster<'_> {
             _ => self.shuffled(|_| true),
         };
         let offset_secs = if self.random.below(3) == 0 { -JUMP_SECS } else { JUMP_SECS };
-        let is_at_boot = self.random.toss();
+        let is_at_boot = self.random.next_bool();
         self.record_fault("clock jump", skewed[0]);
         self.journal.note(&format!("clocks {skewed:?}: {offset_secs:+} s, at boot: {is_at_boot}"));
         for index in &skewed {
@@ -47,7 +47,8 @@ impl Cluster<'_> {
         self.episode.may_be_ahead = offset_secs > 0 && 2 * skewed.len() > managers.len();
         self.settle();
         for index in managers {
-            let trash = self.machines[index].node.coffer(&["secret", "ls", "--deleted"]).assert_ok();
+            let trash =
+                self.machines[index].node.coffer(&["secret", "ls", "--deleted"]).assert_ok();
             assert!(trash.contains(&removed), "a wrong clock has purged the trash");
         }
     }

@@ -77,7 +77,7 @@ impl Operation {
 struct Plan {
     operation: Operation,
     /// The machine that runs the command.
-    on: usize,
+    runner: usize,
     /// The machine that the command affects.
     target: usize,
     line: String,
@@ -85,7 +85,8 @@ struct Plan {
 
 impl Cluster<'_> {
     pub(super) fn run_random_command(&mut self, has_fault: bool) {
-        let weighted = Operation::WEIGHTS.iter().flat_map(|(operation, weight)| vec![*operation; *weight]);
+        let weighted =
+            Operation::WEIGHTS.iter().flat_map(|(operation, weight)| vec![*operation; *weight]);
         let weighted: Vec<_> = weighted.collect();
         let plan = loop {
             if self.count(|machine| machine.is_running() && machine.vote != Vote::No) == 0 {
@@ -148,7 +149,7 @@ impl Cluster<'_> {
             Operation::RotateUnlockKey => (manager, "cluster unlock-key --rotate".to_owned()),
             Operation::Move => (target, String::new()),
         };
-        Some(Plan { operation, on: runner, target, line })
+        Some(Plan { operation, runner, target, line })
     }
 
     fn pick_target(&mut self, operation: Operation) -> Option<usize> {
@@ -158,13 +159,25 @@ impl Cluster<'_> {
             Operation::JoinManager | Operation::JoinWorker => {
                 self.pick(|machine| machine.is_running() && machine.id.is_none())
             }
-            Operation::Promote => self.pick(|machine| is_member(machine) && machine.vote != Vote::Yes),
-            Operation::Demote => self.pick(|machine| is_member(machine) && machine.vote != Vote::No),
-            Operation::Retire => self.pick(|machine| is_member(machine) && machine.vote == Vote::Yes),
+            Operation::Promote => {
+                self.pick(|machine| is_member(machine) && machine.vote != Vote::Yes)
+            }
+            Operation::Demote => {
+                self.pick(|machine| is_member(machine) && machine.vote != Vote::No)
+            }
+            Operation::Retire => {
+                self.pick(|machine| is_member(machine) && machine.vote == Vote::Yes)
+            }
             Operation::Leave => self.pick(|machine| is_member(machine) && machine.is_running()),
             // Without another voter, or without a majority, this would destroy the cluster.
-            Operation::ForceLeave if voters < 2 || self.count(|machine| !machine.is_running()) > 0 => None,
-            Operation::ForceLeave => self.pick(|machine| is_member(machine) && machine.vote == Vote::Yes),
+            Operation::ForceLeave
+                if voters < 2 || self.count(|machine| !machine.is_running()) > 0 =>
+            {
+                None
+            }
+            Operation::ForceLeave => {
+                self.pick(|machine| is_member(machine) && machine.vote == Vote::Yes)
+            }
             // Nodes need --manager-addr once all the managers that they know have moved.
             Operation::Move if self.episode.has_moved => None,
             Operation::Move => self.pick(|machine| voters > 2 || machine.vote == Vote::No),
@@ -189,7 +202,7 @@ impl Cluster<'_> {
     /// Runs a command. `meanwhile` runs concurrently, and returns how much longer to wait for the
     /// command.
     fn execute(&mut self, plan: &Plan, meanwhile: impl FnOnce(&mut Self) -> Duration) {
-        let Plan { operation, on: runner, target, .. } = *plan;
+        let Plan { operation, runner, target, .. } = *plan;
         if operation == Operation::ForceLeave {
             self.check_majority_serves();
         }
@@ -201,7 +214,8 @@ impl Cluster<'_> {
         } else {
             Stdio::piped()
         };
-        let call = self.machines[runner].spawn_into(&plan.line.split(' ').collect::<Vec<_>>(), stdout);
+        let call =
+            self.machines[runner].spawn_into(&plan.line.split(' ').collect::<Vec<_>>(), stdout);
         let timeout = meanwhile(self);
         let run = call.finish(timeout);
         let outcome = match run.code {
@@ -264,7 +278,7 @@ impl Cluster<'_> {
     fn move_machine(&mut self, index: usize) {
         self.episode.has_moved = true;
         self.machines[index].terminate();
-        self.machines[index].address = coffer_tests::node::own_address();
+        self.machines[index].address = coffer_tests::node::unique_address();
         self.journal.count("command", "Move succeeded");
         self.journal.note(&format!("command: move {index} to {}", self.machines[index].address));
         self.start(index);

@@ -15,7 +15,7 @@ impl Cluster<'_> {
         self.machines.iter_mut().for_each(Machine::assert_not_exited);
         let manager = self.pick(|machine| machine.is_running() && machine.vote != Vote::No);
         let fallback = self.pick(Machine::is_running);
-        let Some(victim) = manager.filter(|_| self.random.toss()).or(fallback) else {
+        let Some(victim) = manager.filter(|_| self.random.next_bool()).or(fallback) else {
             return self.start_all();
         };
         match self.random.below(20) {

@@ -86,7 +86,8 @@ impl Cluster<'_> {
             );
             self.episode.managers.extend(voter.map(|id| (id.clone(), machine.address.clone())));
         }
-        let roles: Vec<_> = self.machines.iter().map(|machine| (&machine.id, machine.vote)).collect();
+        let roles: Vec<_> =
+            self.machines.iter().map(|machine| (&machine.id, machine.vote)).collect();
         self.journal.note(&format!("leader {}, nodes {roles:?}", survey.leader));
         let managers = self.machines.iter().filter(|machine| machine.vote == Vote::Yes);
         self.writes.check(&managers.map(|machine| machine.node).collect::<Vec<_>>());
@@ -124,7 +125,8 @@ impl Cluster<'_> {
     fn survey(&self) -> Option<Survey> {
         let statuses: Vec<_> = self.machines.iter().map(Machine::status).collect();
         let leader = statuses.iter().position(|status| {
-            let is_leader = |status: &&Value| status["NodeID"] == status["LeaderID"] && status["NodeID"] != "";
+            let is_leader =
+                |status: &&Value| status["NodeID"] == status["LeaderID"] && status["NodeID"] != "";
             status.as_ref().filter(is_leader).is_some()
         })?;
         let query = |args: &[&str]| {
@@ -140,8 +142,9 @@ impl Cluster<'_> {
     /// Removes the records of nodes that left, were wiped, or never finished joining.
     fn remove_orphaned_records(&mut self, survey: &Survey) -> bool {
         let is_orphan = |id: &String| {
-            let is_owner =
-                |index: usize| survey.id_of(index).as_ref().or(self.machines[index].id.as_ref()) == Some(id);
+            let is_owner = |index: usize| {
+                survey.id_of(index).as_ref().or(self.machines[index].id.as_ref()) == Some(id)
+            };
             !(0..NODES).any(is_owner)
         };
         let ids = survey.records.iter().map(|record| text(record, "ID"));
@@ -173,7 +176,12 @@ impl Cluster<'_> {
 
     /// Returns the reason why a node must leave and rejoin the cluster, or `None` if none of the
     /// documented reasons applies.
-    fn reason_to_reset(&self, survey: &Survey, index: usize, since: Instant) -> Option<&'static str> {
+    fn reason_to_reset(
+        &self,
+        survey: &Survey,
+        index: usize,
+        since: Instant,
+    ) -> Option<&'static str> {
         let status = survey.statuses[index].as_ref()?;
         let id = survey.id_of(index)?;
         if survey.voter(&id).is_some() {
@@ -194,7 +202,10 @@ impl Cluster<'_> {
         // them to confirm its demotion.
         let is_worker = status["ConnectedManager"].is_string();
         let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= original.len() };
-        if list(status, "Warnings").iter().any(|warning| text(warning, "Hint").contains("cluster leave")) {
+        if list(status, "Warnings")
+            .iter()
+            .any(|warning| text(warning, "Hint").contains("cluster leave"))
+        {
             Some("left as its status advised")
         } else if self.episode.has_compromised_root {
             Some("left after missing a compromised rotation")

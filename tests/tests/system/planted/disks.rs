@@ -23,7 +23,7 @@ fn names(node: &Node) -> Vec<String> {
     run.stdout.lines().map(str::to_owned).collect()
 }
 
-fn lost(node: &Node, acknowledged: &[String]) -> Verdict {
+fn check_none_lost(node: &Node, acknowledged: &[String]) -> Verdict {
     let stored = names(node);
     let lost: Vec<_> = acknowledged.iter().filter(|name| !stored.contains(name)).collect();
     if lost.is_empty() { Ok(()) } else { Err(format!("acknowledged and lost: {lost:?}")) }
@@ -56,7 +56,7 @@ fn acknowledged_writes_survive_power_loss() {
             daemon.kill();
             disk.power_on(&mut rng);
             daemon = Daemon::try_start(&node, node.cofferd()).map_err(|exit| exit.log)?;
-            lost(&node, &acknowledged)?;
+            check_none_lost(&node, &acknowledged)?;
         }
         Ok(())
     });
@@ -81,7 +81,7 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
         daemon.kill();
         disk.power_on(&mut rng);
         let _daemon = Daemon::try_start(&node, node.cofferd()).map_err(|exit| exit.log)?;
-        lost(&node, &acknowledged)
+        check_none_lost(&node, &acknowledged)
     });
 }
 
@@ -106,11 +106,13 @@ fn unpersisted_vote_cannot_elect_a_leader() {
         let survivors = [&nodes[other], &nodes[faulty]];
         let start = Instant::now();
         let mut elected = None;
-        while start.elapsed() < planted.look_for(ELECTIONS) && elected.is_none() {
+        while start.elapsed() < planted.watch_duration(ELECTIONS) && elected.is_none() {
             elected = leader_of(&survivors);
         }
         disks[faulty].set(|faults| faults.hangs = false);
-        wait_until("a leader is elected once the disk recovers", || leader_of(&survivors).is_some());
+        wait_until("a leader is elected once the disk recovers", || {
+            leader_of(&survivors).is_some()
+        });
         match elected {
             None => Ok(()),
             Some(_) => Err(format!("elected {:.1?} after the leader died", start.elapsed())),

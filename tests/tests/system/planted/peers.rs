@@ -40,8 +40,9 @@ fn audit_names_the_manager_that_forwarded_a_call() {
             ProposeRequest { command: Some(RemoveCommand { actor: Some(actor), remove }) };
         let response = impostor.call(&nodes[leader_index], "/coffer.v1.Raft/Propose", &request);
         response.map_err(|status| status.to_string())?;
-        let output =
-            nodes[leader_index].coffer(&["audit", "tail", "-n", "50", "--format", "json"]).assert_ok();
+        let output = nodes[leader_index]
+            .coffer(&["audit", "tail", "-n", "50", "--format", "json"])
+            .assert_ok();
         let record = output.lines().find(|line| line.contains("4321"));
         let record = record.ok_or_else(|| format!("the call is not in the audit log: {output}"))?;
         let expected = format!("\"Node\":\"{}\"", impostor.id());
@@ -49,7 +50,7 @@ fn audit_names_the_manager_that_forwarded_a_call() {
     });
 }
 
-fn three_ready(nodes: &[Node; 3]) {
+fn wait_until_ready(nodes: &[Node; 3]) {
     for node in nodes {
         let node_id = id(node);
         wait_until("all managers are voters", || voters(node) == 3);
@@ -57,7 +58,7 @@ fn three_ready(nodes: &[Node; 3]) {
     }
 }
 
-fn ask(impostor: &Impostor, target: &Node) -> Result<Vec<u8>, Status> {
+fn call_read_index(impostor: &Impostor, target: &Node) -> Result<Vec<u8>, Status> {
     // Retry, because a node's connections are closed when it loses its membership.
     let is_disconnect = |response: &Result<_, Status>| {
         response.as_ref().is_err_and(|status| status.code() == tonic::Code::Unknown)
@@ -68,14 +69,14 @@ fn ask(impostor: &Impostor, target: &Node) -> Result<Vec<u8>, Status> {
 }
 
 fn is_accepted(impostor: &Impostor, target: &Node) -> bool {
-    match ask(impostor, target) {
+    match call_read_index(impostor, target) {
         Err(status) => status.code() == tonic::Code::FailedPrecondition,
         Ok(_) => true,
     }
 }
 
 fn check_rejected(impostor: &Impostor, target: &Node) -> Verdict {
-    match ask(impostor, target) {
+    match call_read_index(impostor, target) {
         Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(()),
         Err(status) => Err(format!("accepted, or rejected for another reason: {status}")),
         Ok(_) => Err("the call succeeded".to_owned()),
@@ -83,7 +84,7 @@ fn check_rejected(impostor: &Impostor, target: &Node) -> Verdict {
 }
 
 fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec<Daemon<'a>>) {
-    three_ready(nodes);
+    wait_until_ready(nodes);
     let impostor = Impostor::of(&nodes[2]);
     assert!(is_accepted(&impostor, &nodes[0]), "a manager's call should be accepted");
     nodes[0].coffer(&["node", "demote", &impostor.id()]).assert_ok();
@@ -146,7 +147,7 @@ fn raft_vote_survives_a_restart() {
     assert_check_finds("raft_vote_survives_a_restart", &["vote-lost-at-restart"], |planted| {
         let nodes = planted.nodes::<3>();
         let mut daemons = form(&nodes);
-        three_ready(&nodes);
+        wait_until_ready(&nodes);
         let mut candidates = [1, 2].map(|i| Impostor::of(&nodes[i]));
         // Within a term, a vote for a higher Raft ID can replace one for a lower ID, but not the
         // reverse.
@@ -160,7 +161,7 @@ fn raft_vote_survives_a_restart() {
         wait_until("the manager accepts Raft calls", || is_accepted(&candidates[1], &nodes[0]));
         let start = Instant::now();
         // Keep trying, because the first requests may be rejected for another reason.
-        while start.elapsed() < planted.look_for(Duration::from_secs(3)) {
+        while start.elapsed() < planted.watch_duration(Duration::from_secs(3)) {
             if is_granted(&candidates[1], &nodes[0]) {
                 return Err(
                     "the manager voted for a lower-ranked candidate after its restart".to_owned()
@@ -174,7 +175,9 @@ fn raft_vote_survives_a_restart() {
 fn is_granted(candidate: &Impostor, target: &Node) -> bool {
     let vote = Some(Vote { term: FAR_TERM, node: candidate.raft_id(), committed: false });
     let last_log = Some(LogId { term: FAR_TERM - 1, node: candidate.raft_id(), index: FAR_TERM });
-    let request = VoteRequest { vote, last: last_log, is_pre_vote: false, is_leadership_transfer: false };
+    let request =
+        VoteRequest { vote, last: last_log, is_pre_vote: false, is_leadership_transfer: false };
     let response = candidate.call(target, "/coffer.v1.Raft/Vote", &request);
-    response.is_ok_and(|response| VoteResponse::decode(&response[..]).is_ok_and(|vote| vote.granted))
+    response
+        .is_ok_and(|response| VoteResponse::decode(&response[..]).is_ok_and(|vote| vote.granted))
 }

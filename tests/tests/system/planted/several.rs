@@ -28,7 +28,7 @@ fn version(node: &Node, timeout: Duration) -> Option<u32> {
 
 /// Returns three managers, each behind its own proxy.
 fn proxied_nodes(planted: &Planted) -> [Node; 3] {
-    planted.nodes::<3>().map(|node| node.behind(&coffer_tests::node::own_address()))
+    planted.nodes::<3>().map(|node| node.behind_proxy(&coffer_tests::node::unique_address()))
 }
 
 fn rotate(node: &Node) {
@@ -63,7 +63,8 @@ fn partitioned_manager_serves_no_stale_reads() {
 fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
     let nodes = proxied_nodes(planted);
     let routes = nodes.each_ref().map(|node| {
-        let unwrap_address = |address: Option<&str>| address.expect("the node has an address").to_owned();
+        let unwrap_address =
+            |address: Option<&str>| address.expect("the node has an address").to_owned();
         (unwrap_address(node.advertised()), unwrap_address(node.address()))
     });
     let proxies = Proxies::start(&routes);
@@ -86,7 +87,11 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
         wait_until("all managers are voters", || coffer_tests::cluster::voters(node) == 3);
     }
     let leader_index = leader(&nodes.each_ref());
-    let (isolated, connected) = if is_leader { (leader_index, (leader_index + 1) % 3) } else { ((leader_index + 1) % 3, leader_index) };
+    let (isolated, connected) = if is_leader {
+        (leader_index, (leader_index + 1) % 3)
+    } else {
+        ((leader_index + 1) % 3, leader_index)
+    };
     proxies.change(|rules| {
         for other in (0..3).filter(|other| *other != isolated) {
             rules[isolated][other].is_held = true;

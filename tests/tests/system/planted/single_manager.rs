@@ -24,7 +24,8 @@ fn inspect(node: &Node, name: &str) -> Result<Value, String> {
     let request = InspectSecretRequest { reference: name.to_owned() };
     let response = Wire::of(node).call("/coffer.v1.Configs/Inspect", request.encode_to_vec());
     let response = response.map_err(|status| status.to_string())?;
-    let response = InspectSecretResponse::decode(&response[..]).map_err(|error| error.to_string())?;
+    let response =
+        InspectSecretResponse::decode(&response[..]).map_err(|error| error.to_string())?;
     response.value.ok_or_else(|| "no config".to_owned())
 }
 
@@ -46,7 +47,9 @@ fn retried_request_is_applied_once() {
         let first = send().map_err(|status| status.to_string())?;
         // If the request were applied again, it would fail with a name conflict.
         let second = send().map_err(|status| status.message().to_owned())?;
-        let id = |response: Vec<u8>| CreateSecretsResponse::decode(&response[..]).map(|created| created.ids);
+        let id = |response: Vec<u8>| {
+            CreateSecretsResponse::decode(&response[..]).map(|created| created.ids)
+        };
         if id(first) == id(second) { Ok(()) } else { Err("two configs".to_owned()) }
     });
 }
@@ -138,11 +141,13 @@ fn damaged_log_prevents_startup() {
                 .expect("the log directory exists")
                 .flatten()
                 .map(|entry| entry.path());
-            let newest =
-                paths.filter(|path| path.extension().is_some_and(|extension| extension == "seg")).max();
+            let newest = paths
+                .filter(|path| path.extension().is_some_and(|extension| extension == "seg"))
+                .max();
             let newest = newest.expect("there is a segment");
             let mut bytes = fs::read(&newest).expect("the segment is readable");
-            let last_used = bytes.iter().rposition(|byte| *byte != 0).expect("the segment is not empty");
+            let last_used =
+                bytes.iter().rposition(|byte| *byte != 0).expect("the segment is not empty");
             bytes[last_used / 2 / 4096 * 4096 + 100] ^= 1;
             fs::write(&newest, bytes).expect("the segment is writable");
             match Daemon::try_start(&node, node.cofferd()) {

@@ -21,7 +21,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 struct ManagerSlot<'a> {
     node: &'a Node,
     daemon: Mutex<Option<Daemon<'a>>>,
-    open: RwLock<()>,
+    restart_lock: RwLock<()>,
 }
 
 fn older(node: &Node) -> Command {
@@ -30,7 +30,7 @@ fn older(node: &Node) -> Command {
 
 /// Returns the feature level that the newer version supports.
 fn next_level() -> u32 {
-    Level::known().0 + 1
+    Level::max_supported().0 + 1
 }
 
 fn newer(node: &Node) -> Command {
@@ -42,7 +42,7 @@ fn newer(node: &Node) -> Command {
 impl ManagerSlot<'_> {
     /// Stops the daemon and starts `program` in its place.
     fn restart_as(&self, program: fn(&Node) -> Command) {
-        let _guard = self.open.write().unwrap();
+        let _guard = self.restart_lock.write().unwrap();
         let mut daemon = self.daemon.lock().unwrap();
         daemon.take().expect("the daemon is running").stop();
         *daemon = Some(Daemon::start(self.node, program(self.node)));
@@ -56,7 +56,7 @@ impl ManagerSlot<'_> {
 /// Statistics for one writer thread: its successful writes, longest latency and errors.
 #[derive(Default)]
 struct WriteStats {
-    done: u64,
+    succeeded: u64,
     longest: Duration,
     refused: Vec<String>,
 }
@@ -68,7 +68,7 @@ fn write(slots: &[ManagerSlot<'_>], writer_id: usize, is_over: &AtomicBool) -> W
             return stats;
         }
         let slot = &slots[round % slots.len()];
-        let Ok(_guard) = slot.open.try_read() else { continue };
+        let Ok(_guard) = slot.restart_lock.try_read() else { continue };
         let version =
             NewVersion { reference: format!("w{writer_id}"), value: b"next".to_vec(), expected: 0 };
         let request =
@@ -77,7 +77,7 @@ fn write(slots: &[ManagerSlot<'_>], writer_id: usize, is_over: &AtomicBool) -> W
         let start = Instant::now();
         match wire.call_within(WRITE_TIMEOUT, "/coffer.v1.Configs/Rotate", request.encode_to_vec())
         {
-            Some(Ok(_)) => stats.done += 1,
+            Some(Ok(_)) => stats.succeeded += 1,
             Some(Err(status)) => stats.refused.push(format!("{status:?}")),
             None => stats.refused.push("no answer".to_owned()),
         }
@@ -118,7 +118,7 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     let slots = nodes.each_ref().map(|node| ManagerSlot {
         node,
         daemon: Mutex::new(daemons.next()),
-        open: RwLock::default(),
+        restart_lock: RwLock::default(),
     });
     for name in ["w0", "w1", "quiet"] {
         nodes[0].coffer_reading(&["config", "create", name, "-"], b"first").assert_ok();
@@ -135,7 +135,7 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
         drop(stop_guard);
         writers.map(|writer| writer.join().unwrap())
     });
-    for WriteStats { done: succeeded, longest, refused } in stats {
+    for WriteStats { succeeded, longest, refused } in stats {
         println!("{succeeded} writes, the longest took {longest:.1?}");
         assert!(refused.is_empty(), "refused: {refused:?}");
         assert!(succeeded > 20, "{succeeded} writes");
@@ -148,7 +148,7 @@ fn upgrade(slots: &[ManagerSlot<'_>; 3]) {
     // is rejected, while everything else works.
     let first = (leader(&nodes) + 1) % 3;
     slots[first].restart_as(newer);
-    let current = Level::known().0;
+    let current = Level::max_supported().0;
     let next = next_level();
     let expected = format!(
         "this operation requires feature level {next}, but the cluster is at level {current}"
@@ -173,7 +173,7 @@ fn upgrade(slots: &[ManagerSlot<'_>; 3]) {
 
     // From here on, a downgrade fails and changes nothing.
     let slot = &slots[first];
-    let _guard = slot.open.write().unwrap();
+    let _guard = slot.restart_lock.write().unwrap();
     slot.daemon.lock().unwrap().take().expect("the daemon is running").stop();
     let Err(exit) = Daemon::try_start(slot.node, older(slot.node)) else {
         panic!("an older version started on a state that it does not support")

@@ -79,7 +79,12 @@ impl Clients {
         consul.put("agent/service/register", r#"{"Name": "external", "Port": 80}"#).expect(200);
     }
 
-    pub fn spawn<'a>(&'a self, scope: &'a Scope<'a, '_>, nodes: &'a [Node], is_over: &'a AtomicBool) {
+    pub fn spawn<'a>(
+        &'a self,
+        scope: &'a Scope<'a, '_>,
+        nodes: &'a [Node],
+        is_over: &'a AtomicBool,
+    ) {
         for node in nodes {
             let wire = Wire::lazy(node);
             scope.spawn(move || repeat(is_over, PAUSE, || self.writes.write(&wire)));

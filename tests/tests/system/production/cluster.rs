@@ -118,7 +118,11 @@ impl<'a> Cluster<'a> {
                 Ok(value) => return value,
                 Err(reason) => reason,
             };
-            assert!(start.elapsed() < WAIT_TIMEOUT, "stuck: {description}: {reason}\n{}", self.describe());
+            assert!(
+                start.elapsed() < WAIT_TIMEOUT,
+                "stuck: {description}: {reason}\n{}",
+                self.describe()
+            );
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -145,7 +149,8 @@ impl<'a> Cluster<'a> {
     fn describe(&self) -> String {
         let lines = ["node ls", "service ps web batch rotator", "volume ps", "cert ca"];
         let lines = lines.into_iter().chain(["cert ps web", "secret inspect --pretty db"]);
-        let calls = (0..NODES).map(|index| (index, "status")).chain(lines.map(|line| (MANAGER, line)));
+        let calls =
+            (0..NODES).map(|index| (index, "status")).chain(lines.map(|line| (MANAGER, line)));
         let outputs = calls.map(|(index, line)| {
             let run = self.nodes[index].coffer(&words(line));
             format!("--- {line} on {index}\n{}{}", run.stdout, run.stderr)

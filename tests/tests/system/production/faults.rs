@@ -44,11 +44,12 @@ impl Cluster<'_> {
     pub fn prepare(&mut self, fault: Fault) -> Vec<usize> {
         let is_fatal = !matches!(fault, Fault::Pause | Fault::Partition);
         let spares_steady = self.is_steady && is_fatal || fault == Fault::RebootMajority;
-        let mut victims: Vec<_> = (0..NODES).filter(|index| !spares_steady || !STEADY.contains(index)).collect();
+        let mut victims: Vec<_> =
+            (0..NODES).filter(|index| !spares_steady || !STEADY.contains(index)).collect();
         if !matches!(fault, Fault::RebootMajority | Fault::RebootAll) {
             let leader = leader(&self.nodes.iter().collect::<Vec<_>>());
             let random_victim = self.pick(victims.clone());
-            let hits_leader = self.random.toss() && victims.contains(&leader);
+            let hits_leader = self.random.next_bool() && victims.contains(&leader);
             victims = vec![if hits_leader { leader } else { random_victim }];
             self.journal.note(&format!("the leader is {leader}"));
         }

@@ -51,7 +51,7 @@ impl Samples {
     }
 
     /// Compares the medians of the second and the last quarter. The first quarter is warm-up.
-    pub fn assert_level(&self) {
+    pub fn assert_no_growth(&self) {
         let mut growing = Vec::new();
         for (name, (_, samples)) in &self.0 {
             if samples.len() < SAMPLES_MIN {

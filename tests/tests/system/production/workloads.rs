@@ -148,7 +148,11 @@ impl Cluster<'_> {
             let may_fail = |log: String| log.contains("cannot resend FUSE requests");
             assert!(
                 !line.contains("| failed ")
-                    || self.supervisors.iter().flatten().any(|supervisor| may_fail(supervisor.log())),
+                    || self
+                        .supervisors
+                        .iter()
+                        .flatten()
+                        .any(|supervisor| may_fail(supervisor.log())),
                 "a read failed: {line}"
             );
             check_report(line, counter, &serials)?;

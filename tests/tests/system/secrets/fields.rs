@@ -57,7 +57,10 @@ fn fields_are_changed_and_read_separately() {
         let mut edit = node.coffer_command(&[class, "edit", "db"]);
         Run::of(edit.env("EDITOR", "sed -i /port/d"), b"").assert_ok();
         let output = node.coffer(&[class, "inspect", "--pretty", "db"]).assert_ok();
-        assert!(output.contains("(current), JSON object") && !output.contains("5432.0"), "{output}");
+        assert!(
+            output.contains("(current), JSON object") && !output.contains("5432.0"),
+            "{output}"
+        );
     }
     assert_eq!(run_ok("secret read db", ""), r#"{"tls":true,"user":"shop"}"#);
     daemon.stop();

@@ -43,7 +43,8 @@ fn move_and_copy_first_show_who_gains_access() {
     let dev = Person::new("dev").invited(&node, "--role developer --names prod/*");
     as_root(&node, "access invite -q ann --role reader --names prod/a/*");
     as_root(&node, "access invite -q bob --role reader --names prod/b/*");
-    let create_command = "secret create --json -l env=prod -l com.docker.stack.namespace=s prod/a/db -";
+    let create_command =
+        "secret create --json -l env=prod -l com.docker.stack.namespace=s prod/a/db -";
     node.coffer_reading(&words(create_command), br#"{"user":"app"}"#).succeeded();
 
     let plan = as_root(&node, "secret mv --dry-run prod/a/db prod/b/db");

@@ -50,7 +50,7 @@ fn prefixes_and_rights_select_subtrees() {
     let login = format!("login {} --token-file -", run_ok("access login-line"));
     let as_app = |line: &str| {
         let mut command = Command::new(coffer_tests::binaries::coffer());
-        command.env_clear().env("HOME", node.scratch().folder()).args(line.split(' '));
+        command.env_clear().env("HOME", node.scratch().dir()).args(line.split(' '));
         Run::of(&mut command, token.as_bytes())
     };
     as_app(&login).succeeded();
@@ -209,7 +209,9 @@ fn worker_receives_a_task_with_many_long_paths() {
         manager.secret(name, &vec![1; 510_000]);
         format!("--secret={name}")
     });
-    let grants = (0..990).map(|i| format!("--secret=source={long_path},target={i:0250}")).chain(large_grants);
+    let grants = (0..990)
+        .map(|i| format!("--secret=source={long_path},target={i:0250}"))
+        .chain(large_grants);
     let line = format!(
         "service create -d --name web --constraint node.role==worker --env-file {} {} -- echo started",
         file.display(),

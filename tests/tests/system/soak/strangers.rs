@@ -15,15 +15,15 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::task::{JoinSet, LocalSet};
 
 /// The duration of one round.
-const TURN: Duration = Duration::from_secs(1);
+const ROUND_DURATION: Duration = Duration::from_secs(1);
 /// The number of rounds, half of them under attack. More are run if other load on the machine skews
 /// the result.
-const TURNS_MIN: u32 = 6;
-const TURNS_MAX: u32 = 24;
+const ROUNDS_MIN: u32 = 6;
+const ROUNDS_MAX: u32 = 24;
 const WRITERS: usize = 6;
 /// The maximum extra memory that a manager may use under attack, in KiB. `ELECTION` limits the
 /// election time under attack.
-const MORE_KIB: u64 = 64 << 10;
+const EXTRA_KIB_MAX: u64 = 64 << 10;
 const ELECTION: Duration = Duration::from_secs(2);
 /// The interval between checks of the CPU time used.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -38,18 +38,18 @@ struct RoundStats {
     memory_kib: u64,
 }
 
-fn used() -> Duration {
+fn thread_cpu_time() -> Duration {
     let cpu_time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(cpu_time.tv_sec.try_into().unwrap(), cpu_time.tv_nsec.try_into().unwrap())
 }
 
 /// Throttles this thread, including all its tasks, to half a core.
-async fn held_to_half_a_core() {
+async fn throttle_to_half_a_core() {
     let start = Instant::now();
-    let initial_cpu = used();
+    let initial_cpu = thread_cpu_time();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        thread::sleep(((used() - initial_cpu) * 2).saturating_sub(start.elapsed()));
+        thread::sleep(((thread_cpu_time() - initial_cpu) * 2).saturating_sub(start.elapsed()));
     }
 }
 
@@ -72,7 +72,7 @@ fn attack_all(ports: [SocketAddr; 3], should_attack: &AtomicBool, is_over: &Atom
         LocalSet::new().block_on(&runtime, async {
             let mut attacks = JoinSet::new();
             if should_attack.load(Ordering::Relaxed) {
-                attacks.spawn_local(held_to_half_a_core());
+                attacks.spawn_local(throttle_to_half_a_core());
                 drop(ports.map(|port| attacks.spawn_local(attack(port))));
             }
             while should_attack.load(Ordering::Relaxed) {
@@ -97,7 +97,8 @@ fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
     daemons[old_leader].signal(Signal::STOP);
     let elapsed = wait_for("another leader", || {
         let mut leaders = others.iter().filter_map(|index| status(&nodes[*index]));
-        let is_new = |status| !["", old_leader_id.as_str()].contains(&text(&status, "LeaderID").as_str());
+        let is_new =
+            |status| !["", old_leader_id.as_str()].contains(&text(&status, "LeaderID").as_str());
         leaders.any(is_new).then(|| start.elapsed())
     });
     daemons[old_leader].signal(Signal::CONT);
@@ -120,17 +121,22 @@ fn regression([baseline, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
     let checks = [
         ("rotation throughput", attacked.rotations * 2 < baseline.rotations),
         ("election time", attacked.election() > election),
-        ("memory", attacked.memory_kib > baseline.memory_kib + MORE_KIB),
+        ("memory", attacked.memory_kib > baseline.memory_kib + EXTRA_KIB_MAX),
     ];
     checks.into_iter().find_map(|(metric, is_degraded)| is_degraded.then_some(metric))
 }
 
 /// Runs one round, which measures secret rotations for a while and then times a leader election.
-fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], write_count: &AtomicU64) {
+fn run_round(
+    stats: &mut RoundStats,
+    nodes: &[Node; 3],
+    daemons: &[Daemon],
+    write_count: &AtomicU64,
+) {
     let start = Instant::now();
     let before = write_count.load(Ordering::Relaxed);
-    while start.elapsed() < TURN {
-        thread::sleep(TURN / 20);
+    while start.elapsed() < ROUND_DURATION {
+        thread::sleep(ROUND_DURATION / 20);
         let peak_kib = daemons.iter().map(memory_kib).max().unwrap_or_default();
         stats.memory_kib = stats.memory_kib.max(peak_kib);
     }
@@ -167,13 +173,13 @@ fn rotations_and_elections_continue_under_attack() {
         }
         for count in 0.. {
             let is_long_enough = length == super::SHORT || start.elapsed() >= length;
-            let is_conclusive = regression(&stats).is_none() || count >= TURNS_MAX;
-            if count >= TURNS_MIN && count % 2 == 0 && is_long_enough && is_conclusive {
+            let is_conclusive = regression(&stats).is_none() || count >= ROUNDS_MAX;
+            if count >= ROUNDS_MIN && count % 2 == 0 && is_long_enough && is_conclusive {
                 break;
             }
             let is_attacked = count % 2 == 1;
             should_attack.store(is_attacked, Ordering::Relaxed);
-            turn(&mut stats[usize::from(is_attacked)], &nodes, &daemons, &write_count);
+            run_round(&mut stats[usize::from(is_attacked)], &nodes, &daemons, &write_count);
         }
     });
     let [baseline, attacked] = &stats;

@@ -22,7 +22,7 @@ struct ResourceUsage {
 }
 
 impl ResourceUsage {
-    fn by(daemon: &Daemon<'_>) -> Self {
+    fn of(daemon: &Daemon<'_>) -> Self {
         let proc_dir = format!("/proc/{}", daemon.pid());
         let status = fs::read_to_string(format!("{proc_dir}/status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
@@ -51,7 +51,7 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     let scale = |replicas: &str| {
         node.coffer(&["service", "scale", "-d", &format!("web={replicas}")]).assert_ok();
         wait_until(&format!("{replicas} tasks are running"), || {
-            runs(&node) == format!("{replicas}/{replicas}\n")
+            replica_counts(&node) == format!("{replicas}/{replicas}\n")
         });
     };
     scale(&replicas);
@@ -64,19 +64,27 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         scale(&fewer);
         scale(&replicas);
-        samples.push(ResourceUsage::by(&daemon));
+        samples.push(ResourceUsage::of(&daemon));
     }
     // The first third is warm-up. The minimum of the last third must not exceed the maximum of the
     // middle third.
     let third = samples.len() / 3;
     let middle_third = &samples[third..2 * third];
     let last_third = &samples[2 * third..];
-    let max_of =
-        |metric: fn(&ResourceUsage) -> u64| middle_third.iter().map(metric).max().expect("there are rounds");
-    let min_of = |metric: fn(&ResourceUsage) -> u64| last_third.iter().map(metric).min().expect("there are rounds");
+    let max_of = |metric: fn(&ResourceUsage) -> u64| {
+        middle_third.iter().map(metric).max().expect("there are rounds")
+    };
+    let min_of = |metric: fn(&ResourceUsage) -> u64| {
+        last_third.iter().map(metric).min().expect("there are rounds")
+    };
     let before = max_of(|usage| usage.bytes);
     let after = min_of(|usage| usage.bytes);
-    println!("{count} tasks, {} rounds: {:?}, then {:?}", samples.len(), samples[0], samples.last());
+    println!(
+        "{count} tasks, {} rounds: {:?}, then {:?}",
+        samples.len(),
+        samples[0],
+        samples.last()
+    );
     assert!(after <= before + before / 10 + SLACK_BYTES, "{before} bytes became {after}");
     let before = max_of(|usage| usage.descriptors);
     let after = min_of(|usage| usage.descriptors);
@@ -85,6 +93,6 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     node.assert_nothing_runs();
 }
 
-fn runs(node: &Node) -> String {
+fn replica_counts(node: &Node) -> String {
     node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).stdout
 }

@@ -17,7 +17,8 @@ const CONCURRENCY: usize = 5;
 fn rotation(request: u8, value: &[u8]) -> Vec<u8> {
     let version = NewVersion { reference: "db".to_owned(), value: value.to_vec(), expected: 0 };
     let request_id = vec![request; 16];
-    RotateSecretsRequest { versions: vec![version], request_id, ..Default::default() }.encode_to_vec()
+    RotateSecretsRequest { versions: vec![version], request_id, ..Default::default() }
+        .encode_to_vec()
 }
 
 fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {

@@ -208,7 +208,8 @@ fn events_are_replayed_from_an_index() {
     wait_until("all three events are listed", || {
         let output =
             lines(&node, &["events", "--since", "0", "--no-follow", "--filter", "type=secret"]);
-        actions = output.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
+        actions =
+            output.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
         assert!(output.iter().all(|line| line.ends_with("(by=root, name=db)")), "{output:?}");
         actions.len() == 3
     });

@@ -78,7 +78,8 @@ impl Site<'_> {
             "service create -d --constraint node.role==worker --workdir {MOUNT_POINT} \
              {flags} -- sh -c"
         );
-        let words = create_command.split_whitespace().chain([script]).chain(args.split_whitespace());
+        let words =
+            create_command.split_whitespace().chain([script]).chain(args.split_whitespace());
         self.managers[0].coffer(&words.collect::<Vec<_>>()).succeeded();
     }
 
@@ -105,8 +106,11 @@ impl Site<'_> {
              {flags} --secret {}",
             KINDS.join(" --secret ")
         );
-        let servers: Vec<_> =
-            self.databases.iter().map(|database| [database.kind, &database.host].join(":")).collect();
+        let servers: Vec<_> = self
+            .databases
+            .iter()
+            .map(|database| [database.kind, &database.host].join(":"))
+            .collect();
         self.create_service(&flags, CLIENT, &format!("{PORT} {}", servers.join(" ")));
         self.clients.extend((1..=replicas).map(|slot| format!("{name}.{slot}")));
         self.wait_for_logins();
@@ -133,7 +137,8 @@ impl Site<'_> {
 
     /// Waits until each client has finished its attempt, and then tried every database again.
     fn wait_for_logins(&self) {
-        let counts: Vec<_> = self.clients.iter().map(|client| self.attempts(client).len()).collect();
+        let counts: Vec<_> =
+            self.clients.iter().map(|client| self.attempts(client).len()).collect();
         for (client, before) in self.clients.iter().zip(counts) {
             wait_until("the client logs in", || self.attempts(client).len() > before + KINDS.len());
         }
@@ -141,7 +146,8 @@ impl Site<'_> {
 
     #[track_caller]
     fn wait_for_step(&self, step: &str, rounds: usize) {
-        let inspect_args = ["secret", "inspect", "--format", "{{.Rotation.Step}} {{.Rotation.Rounds}}"];
+        let inspect_args =
+            ["secret", "inspect", "--format", "{{.Rotation.Step}} {{.Rotation.Rounds}}"];
         let expected = format!("{step} {rounds}\n").repeat(KINDS.len());
         wait_until(&format!("every schedule is {step} after {rounds} rounds"), || {
             self.managers[0].coffer(&[&inspect_args[..], &KINDS].concat()).stdout == expected
@@ -159,7 +165,7 @@ impl Site<'_> {
     }
 
     #[track_caller]
-    fn order(&self, gate: &str, instruction: &str) {
+    fn instruct(&self, gate: &str, instruction: &str) {
         for file in self.wait_at(gate) {
             fs::write(file, format!("{instruction}\n")).unwrap();
         }
@@ -172,14 +178,14 @@ impl Site<'_> {
         // Coffer cannot see a password that a client has read but not yet sent. On a busy machine,
         // that can take longer than this test's interval.
         self.wait_for_logins();
-        self.order("before", "continue");
+        self.instruct("before", "continue");
         self.wait_at("after");
     }
 
     #[track_caller]
     fn finish_jobs(&self) {
         self.run_recipes();
-        self.order("after", "continue");
+        self.instruct("after", "continue");
     }
 
     fn kill_leader(&mut self) {
@@ -208,7 +214,7 @@ impl Site<'_> {
         self.wait_for_step(step, rounds);
         self.for_each("service update -d --force KIND-job");
         self.run_recipes();
-        self.order("after", "die");
+        self.instruct("after", "die");
         self.kill_leader();
         self.kill_databases(|_| ());
         self.wait_for_step(step, rounds);
@@ -224,24 +230,24 @@ impl Site<'_> {
         self.remove_clients("pinned");
 
         // The new version exists, but the servers do not know it.
-        self.order("before", "die");
+        self.instruct("before", "die");
         self.wait_at("before");
         self.kill_leader();
         self.kill_databases(|site| {
-            site.order("before", "continue");
+            site.instruct("before", "continue");
             site.wait_at("before");
         });
 
         // The servers know the new version, but Coffer does not know that they do.
         self.run_recipes();
-        self.order("after", "die");
+        self.instruct("after", "die");
         self.run_recipes();
         self.kill_leader();
         self.kill_databases(|_| ());
         self.wait_for_step("testing", 1);
 
         self.add_clients("cautious", 1, "--update-monitor 1h");
-        self.order("after", "continue");
+        self.instruct("after", "continue");
         self.kill_all_during("canary", 1);
         self.remove_clients("cautious");
     }
@@ -280,7 +286,7 @@ fn no_login_fails_during_twenty_rotations_with_crashes() {
     let [worker, managers @ ..] = cluster::nodes::<4>();
     let databases: Vec<_> = KINDS.into_iter().map(Database::for_test).collect();
     let shared = Scratch::new();
-    fs::set_permissions(shared.folder(), PermissionsExt::from_mode(0o777)).unwrap();
+    fs::set_permissions(shared.dir(), PermissionsExt::from_mode(0o777)).unwrap();
     let cofferd = worker.cofferd();
     let mut command = with_clients(&databases, &shared);
     command.arg(cofferd.get_program()).args(cofferd.get_args());
@@ -303,7 +309,7 @@ fn no_login_fails_during_twenty_rotations_with_crashes() {
             ROUNDS => site.for_each("secret update KIND --rotate-every 1h"),
             _ => {}
         }
-        site.order("after", "continue");
+        site.instruct("after", "continue");
     }
     site.wait_for_step("idle", ROUNDS);
     wait_until("the clients use the last versions", || {

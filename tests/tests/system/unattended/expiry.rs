@@ -36,7 +36,10 @@ fn expired_secret_is_listed_and_still_delivered() {
         assert_eq!(listed(&node, filter), names, "{filter}");
     }
     let table = as_root(&node, "secret ls");
-    assert!(["EXPIRES", "in 10 days", "expired "].iter().all(|text| table.contains(text)), "{table}");
+    assert!(
+        ["EXPIRES", "in 10 days", "expired "].iter().all(|text| table.contains(text)),
+        "{table}"
+    );
     assert!(as_root(&node, "secret inspect --pretty far").contains("Maximum age:       90d"));
 
     assert_eq!(as_root(&node, "secret read old"), "still-valid");

@@ -53,8 +53,12 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
     let listing = as_root(node, "secret ls");
     assert!(["NEXT ROTATION", "never", "in 4 weeks"].iter().all(|text| listing.contains(text)));
     assert!(!as_root(node, "secret ls script").contains("ROTATION"));
-    let manual_rotation = node.coffer_reading(&words("secret rotate db --field host -"), b"db.internal");
-    assert!(manual_rotation.code == Some(0) && manual_rotation.stderr.contains("has not set or tested"), "{manual_rotation:?}");
+    let manual_rotation =
+        node.coffer_reading(&words("secret rotate db --field host -"), b"db.internal");
+    assert!(
+        manual_rotation.code == Some(0) && manual_rotation.stderr.contains("has not set or tested"),
+        "{manual_rotation:?}"
+    );
 
     let mut passwords = Vec::new();
     for (version, user) in [(3, "b"), (4, "a")] {
@@ -120,7 +124,10 @@ fn invalid_schedules_and_bypasses_change_nothing() {
         refused(run(&node, line), error);
     }
     as_root(&node, "secret update db --rotate-canary 2 --label-add a=b");
-    assert_eq!(["Every", "Length", "Canary"].map(|field| rotation(&node, field)), ["1d", "40", "2"]);
+    assert_eq!(
+        ["Every", "Length", "Canary"].map(|field| rotation(&node, field)),
+        ["1d", "40", "2"]
+    );
     as_root(&node, "secret update db --rotate-off");
     assert_eq!(
         as_root(&node, "secret rotate other db --generate"),
@@ -195,7 +202,8 @@ fn failed_canary_halts_the_schedule_for_an_operator() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("db", b"first");
-    let create_args = words("service create -d --name web --update-monitor 5m --secret db -- sh -c");
+    let create_args =
+        words("service create -d --name web --update-monitor 5m --secret db -- sh -c");
     let script = "echo up; while grep -qx first /run/secrets/db; do sleep 0.1; done; exit 3";
     node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
     node.logs_with("web", "up");

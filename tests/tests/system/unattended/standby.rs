@@ -146,7 +146,8 @@ fn round_waits_for_a_container_to_be_signaled() {
     node.ok(SCHEDULED);
     node.ok(&format!("volume create shop {BOTH}"));
     let mount = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
-    let run_args = ["run", "-d", "--network=none", "--name=web", "--label=coffer.on-rotation=SIGHUP"];
+    let run_args =
+        ["run", "-d", "--network=none", "--name=web", "--label=coffer.on-rotation=SIGHUP"];
     docker(&engine, &[&run_args[..], &[mount, "box:1", "sh", "-c", SHOW]].concat()).assert_ok();
     wait_for_consumers(&node, "web key@1 signal\n");
     wait_until("the container handles signals", || {
@@ -177,8 +178,10 @@ fn round_waits_for_a_unit_at_both_steps() {
     machine.ok(&format!("volume create shop {BOTH}"));
     let credentials = ["current", "standby"]
         .map(|id| format!("-p LoadCredential={id}:/run/coffer/credentials.sock"));
-    machine
-        .run(&format!("systemd-run --unit=shop -p Type=exec {} sleep infinity", credentials.join(" ")));
+    machine.run(&format!(
+        "systemd-run --unit=shop -p Type=exec {} sleep infinity",
+        credentials.join(" ")
+    ));
     let restart = || {
         wait_until("the volume is up to date", || {
             !machine.ok("secret inspect key").contains("volume shop on")

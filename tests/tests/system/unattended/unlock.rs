@@ -11,7 +11,7 @@ use coffer_storage::disk_key::DiskKey;
 use coffer_tests::{Daemon, Node, Run, cluster, needs, processes, wait_until};
 
 use crate::canary::search::{Marker, files_with, processes_with};
-use crate::lock::run_unread;
+use crate::lock::run_with_closed_stdout;
 
 /// Two working ciphers, which stand for two different TPMs.
 pub(crate) const WORKS: &str = "tr A-Za-z N-ZA-Mn-za-m";
@@ -30,7 +30,7 @@ pub(crate) fn set_command(node: &Node, script: &str) -> PathBuf {
     let mut install = Command::new("sh");
     install.args(["-c", "cat >draft && chmod 755 draft && mv draft unlock"]);
     let script = format!("#!/bin/sh\n{script}\n");
-    Run::of(install.current_dir(node.scratch().folder()), script.as_bytes()).assert_ok();
+    Run::of(install.current_dir(node.scratch().dir()), script.as_bytes()).assert_ok();
     node.scratch().path("unlock")
 }
 
@@ -137,7 +137,7 @@ fn unlock_key_copies_follow_roles_and_rotations() {
 fn disk_keeps_its_copy_until_a_rotation_finishes() {
     let [node] = &nodes("24h");
     let (daemon, _) = start_autolocked(node);
-    run_unread(node, &ROTATE);
+    run_with_closed_stdout(node, &ROTATE);
     daemon.kill();
     let daemon = node.start();
     wait_for_status(node, "a new unlock key is pending");
@@ -200,7 +200,7 @@ fn broken_unlock_commands_warn_and_leak_nothing() {
     let daemon = node.start();
     wait_until_ready(node);
     daemon.kill();
-    assert_eq!(files_with(&markers, node.scratch().folder()).0, [""; 0]);
+    assert_eq!(files_with(&markers, node.scratch().dir()).0, [""; 0]);
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn unlock_command_that_others_can_modify_is_not_run() {
     fs::rename(&link, &program).unwrap();
     wait_for_status(node, "cannot be run: No such file");
     symlink(&program, &link).unwrap();
-    let parent = node.scratch().folder().to_owned();
+    let parent = node.scratch().dir().to_owned();
     for (path, mode) in [(&program, 0o775), (&dir, 0o757), (&parent, 0o777)] {
         chmod(path, mode);
         wait_for_refusal(path);

@@ -37,7 +37,11 @@ fn warning_is_reported_once_across_a_leader_change() {
     follower.coffer(&words("secret rm blog shop")).succeeded();
     receiver.wait_for("warning.ended", "secrets-expired");
     let attempts = receiver.attempts("warning.began", "secrets-expired");
-    assert_eq!(attempts.iter().map(|attempt| &attempt.id).collect::<BTreeSet<_>>().len(), 1, "{attempts:?}");
+    assert_eq!(
+        attempts.iter().map(|attempt| &attempt.id).collect::<BTreeSet<_>>().len(),
+        1,
+        "{attempts:?}"
+    );
 
     daemons.remove(0).kill();
     receiver.wait_for("warning.began", "no-leader/");
@@ -88,7 +92,9 @@ fn failed_rotation_is_reported_once_without_its_value() {
     assert_eq!(failure.body["data"]["secret"], "db");
     // The job is retried before the warning has lasted long enough to be sent.
     let warning = receiver.wait_for("warning.began", "rotation");
-    assert!(receiver.attempts("rotation.failed", "").iter().all(|attempt| attempt.id == failure.id));
+    assert!(
+        receiver.attempts("rotation.failed", "").iter().all(|attempt| attempt.id == failure.id)
+    );
     let password = node.coffer(&["secret", "read", "db@pending"]).assert_ok();
     assert!(!format!("{failure:?}{warning:?}").contains(password.trim()));
 }

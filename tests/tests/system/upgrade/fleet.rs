@@ -33,7 +33,7 @@ impl Build {
     pub fn copy(name: &'static str, programs: &Path) -> Self {
         let scratch = Scratch::new();
         let daemon = programs.join("cofferd");
-        Run::of(Command::new("install").arg(&daemon).arg(scratch.folder()), b"").assert_ok();
+        Run::of(Command::new("install").arg(&daemon).arg(scratch.dir()), b"").assert_ok();
         let version = Run::of(Command::new(daemon).arg("--version"), b"").word();
         let version = words(&version)[1].to_owned();
         Self { name, version, client: programs.join("coffer"), scratch }
@@ -146,7 +146,11 @@ impl<'a> Fleet<'a> {
         let expected = format!("{}:Ready:{}", cluster::id(node), build.version);
         wait_until(&format!("node ls shows {expected}"), || {
             let command = "node ls --format {{.ID}}:{{.Status}}:{{.EngineVersion}}";
-            build.coffer(self.members[0].node, command, "").stdout.lines().any(|line| line == expected)
+            build
+                .coffer(self.members[0].node, command, "")
+                .stdout
+                .lines()
+                .any(|line| line == expected)
         });
     }
 

@@ -100,7 +100,9 @@ impl<'a> Load<'a> {
         let start = Instant::now();
         let round = self.round.load(Ordering::Relaxed);
         for (index, writes) in self.writes.iter().enumerate() {
-            wait_until(&format!("a write through node {index}"), || writes.has_succeeded_since(start));
+            wait_until(&format!("a write through node {index}"), || {
+                writes.has_succeeded_since(start)
+            });
         }
         for (index, task) in self.tasks.iter().enumerate() {
             wait_until(&format!("a rotation on node {index}"), || task.round() > Some(round));
@@ -137,7 +139,7 @@ impl Task {
         Self(wait_for("the reader starts", || {
             let readers = processes::with_argument(READER_LOG);
             let family = supervisor.family().into_iter().map(|process| process.pid);
-            processes::first(family.filter(|pid| readers.contains(pid)).collect())
+            processes::oldest(family.filter(|pid| readers.contains(pid)).collect())
         }))
     }
 

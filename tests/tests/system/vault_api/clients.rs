@@ -20,7 +20,7 @@ struct Shell<'a> {
 impl Shell<'_> {
     fn command(&self, script: &str) -> Command {
         let mut shell = self.admin.command("sh");
-        let home = self.node.scratch().folder();
+        let home = self.node.scratch().dir();
         let scripts = binaries::source_tree().join("tests/tests/system/vault_api/clients");
         shell.args(["-exc", script]).current_dir(home).env("HOME", home).env("SCRIPTS", scripts);
         shell.env("PATH", &self.path).env("SECRET_ID", &self.secret_id);

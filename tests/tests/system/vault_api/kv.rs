@@ -31,7 +31,10 @@ fn subkeys_patches_and_numbers_follow_vault() {
     };
     patch_metadata(json!({"max_versions": "3", "custom_metadata": {"a": "1", "b": 2}}));
     assert_eq!(patch_metadata(json!({"custom_metadata": {"a": null}})), json!([3, {"b": "2"}]));
-    assert_eq!(patch_metadata(json!({"max_versions": null, "custom_metadata": null})), json!([0, null]));
+    assert_eq!(
+        patch_metadata(json!({"max_versions": null, "custom_metadata": null})),
+        json!([0, null])
+    );
     for path in ["secret/data/missing", "secret/metadata/missing"] {
         let reply = root.patch(path, &json!({"data": {}}));
         assert_eq!((reply.status, reply.text().as_str()), (404, ""), "{path}");

@@ -76,7 +76,8 @@ fn deletion_and_settings_apply_to_both_apis() {
         "version 2 of secret '{name}' is deleted. To restore it: coffer secret undelete --version 2 '{name}'"
     );
     read().refused_by_daemon(&deleted_error);
-    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&deleted_error);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name])
+        .refused_by_daemon(&deleted_error);
     node.coffer(&["secret", "cp", "-y", name, "copy"]).refused_by_daemon(&deleted_error);
     assert!(node.coffer(&["secret", "versions", name]).assert_ok().contains("current,(deleted)"));
     vault.post("secret/config", &json!({"cas_required": true})).expect(204);
@@ -109,9 +110,14 @@ fn concurrent_writes_through_all_managers_lose_nothing() {
     let race = |request: &(dyn Fn(&Client, usize) -> u16 + Sync)| {
         thread::scope(|scope| {
             let clients = nodes.iter().cycle().map(Client::socket).take(18).enumerate();
-            let handles: Vec<_> =
-                clients.map(|(index, client)| scope.spawn(move || request(&client, index))).collect();
-            handles.into_iter().map(|handle| handle.join().unwrap()).filter(|status| *status == 200).count()
+            let handles: Vec<_> = clients
+                .map(|(index, client)| scope.spawn(move || request(&client, index)))
+                .collect();
+            handles
+                .into_iter()
+                .map(|handle| handle.join().unwrap())
+                .filter(|status| *status == 200)
+                .count()
         })
     };
     assert_eq!(

@@ -81,7 +81,8 @@ fn paths_are_decoded_once_and_never_normalized() {
     root.post("secret/data/a%2Fb+c%20%C3%A9", &value).expect(200);
     assert_eq!(root.get("secret/metadata/a?list=True").data()["keys"], json!(["b+c \u{e9}"]));
     let long_key = "a/".repeat(600) + "a";
-    for key in ["a//b", "a/../b", "a/%2e%2e/b", "./a", "a/", "a%252Fb", "a%00", "%ff", "a/*", &long_key]
+    for key in
+        ["a//b", "a/../b", "a/%2e%2e/b", "./a", "a/", "a%252Fb", "a%00", "%ff", "a/*", &long_key]
     {
         assert_eq!(root.post(&format!("secret/data/{key}"), &value).status, 400, "{key}");
     }

@@ -168,7 +168,8 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
                    -addext subjectAltName=DNS:a.example,DNS:b.example";
     let csr = Shell(&node).ok(command).replace('\n', "\\n");
     let known_lines = lines("differences.txt");
-    let mut differences: Vec<_> = known_lines.iter().flat_map(|line| Difference::parse(line)).collect();
+    let mut differences: Vec<_> =
+        known_lines.iter().flat_map(|line| Difference::parse(line)).collect();
 
     let mut findings = Vec::new();
     for line in lines("requests.txt") {
@@ -184,13 +185,17 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
         for name in names.into_iter().filter(|name| ours.get(*name) != theirs.get(*name)) {
             let ours = ours.get(name);
             let theirs = theirs.get(name);
-            match differences.iter_mut().find(|difference| difference.covers(path, name, ours, theirs)) {
+            match differences
+                .iter_mut()
+                .find(|difference| difference.covers(path, name, ours, theirs))
+            {
                 Some(difference) => difference.was_seen = true,
                 None => findings.push(format!("{method} {path} {name}: {ours:?}, not {theirs:?}")),
             }
         }
     }
-    let stale = differences.iter().filter(|difference| !difference.was_seen && difference.kind != "varies");
+    let stale =
+        differences.iter().filter(|difference| !difference.was_seen && difference.kind != "varies");
     findings.extend(stale.map(|difference| format!("no longer occurs: {difference:?}")));
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }

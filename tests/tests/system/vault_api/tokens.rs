@@ -14,13 +14,13 @@ const CREATE: &str = "auth/token/create";
 
 /// Returns a client with the token that a response contains.
 #[track_caller]
-fn holding(client: &Client, reply: &Reply) -> Client {
+fn client_from(client: &Client, reply: &Reply) -> Client {
     client.with_token(reply.expect(200)["auth"]["client_token"].as_str().unwrap())
 }
 
 #[track_caller]
 fn child(parent: &Client, body: Value) -> Client {
-    holding(parent, &parent.post(CREATE, &body))
+    client_from(parent, &parent.post(CREATE, &body))
 }
 
 fn approle(client: &Client, role: &str, secret: &str) -> Reply {
@@ -41,14 +41,14 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     let secret = vault_api::token(&nodes[leader_index], "app", "reader", "shop-*");
     let leader = Client::of(node);
     let follower = Client::of(&nodes[1 - leader_index]);
-    let login = holding(&leader, &approle(&follower.with_token("stale"), "app", &secret));
-    let first = holding(&follower, &login.post(CREATE, &json!({"display_name": "terraform"})));
+    let login = client_from(&leader, &approle(&follower.with_token("stale"), "app", &secret));
+    let first = client_from(&follower, &login.post(CREATE, &json!({"display_name": "terraform"})));
     let second = child(&first, json!({}));
     node.secret("shop-db", b"value");
     assert_eq!(second.get("coffer/data/shop-db").data()["data"]["value"], "value");
     second.get("coffer/data/bank-db").refused(403, "permission denied");
 
-    let renewed = holding(&follower, &login.post(RENEW, &json!({"increment": "5h"})));
+    let renewed = client_from(&follower, &login.post(RENEW, &json!({"increment": "5h"})));
     assert!(renewed.token() == login.token() && ttl(&renewed) > 4 * 3_600);
     assert_eq!(first.post(REVOKE, &json!({})).status, 204);
     assert_eq!([&login, &first, &second].map(|client| client.get(LOOKUP).status), [200, 403, 403]);
@@ -95,7 +95,8 @@ fn child_token_restrictions_are_enforced_or_refused() {
     }
     let parent_info = parent.get(LOOKUP).data();
     assert_eq!(parent_info["id"], secret);
-    let non_renewable = child(&parent, json!({"policies": parent_info["policies"], "ttl": 0, "renewable": false}));
+    let non_renewable =
+        child(&parent, json!({"policies": parent_info["policies"], "ttl": 0, "renewable": false}));
     assert_eq!(non_renewable.get(LOOKUP).data()["creation_ttl"], 3_600);
     non_renewable.post(RENEW, &json!({})).refused(400, "lease is not renewable");
     let capped = child(&parent, json!({"ttl": "10m", "explicit_max_ttl": "20m"}));
@@ -129,7 +130,7 @@ fn approle_failures_are_indistinguishable() {
     let [app_token, other_token, far_token] = ["app", "other", "far --from 192.0.2.1"]
         .map(|rest| as_root(&node, &format!("access token create -q {rest}")));
     let client = Client::of(&node);
-    let session = holding(&client, &approle(&Client::socket(&node), "app", &app_token));
+    let session = client_from(&client, &approle(&Client::socket(&node), "app", &app_token));
     for (role, secret) in [
         ("app", other_token.as_str()),
         ("app", session.token().unwrap()),
@@ -142,7 +143,9 @@ fn approle_failures_are_indistinguishable() {
         assert_eq!(approle(&client, role, secret).expect(400), errors, "{role}");
     }
     client.with_token(&far_token).get(LOOKUP).refused(403, "permission denied");
-    client.post("auth/userpass/login/app", &json!({"password": app_token})).refused(400, "password");
+    client
+        .post("auth/userpass/login/app", &json!({"password": app_token}))
+        .refused(400, "password");
 }
 
 #[test]
@@ -176,12 +179,14 @@ fn other_jwt_audiences_need_an_opt_in_per_issuer() {
     ] {
         client.post("auth/jwt/login", &body).refused(400, text);
     }
-    let job = holding(&client, &client.post("auth/eu/ci/login", &login(&ci, "", json!(audience))));
+    let job =
+        client_from(&client, &client.post("auth/eu/ci/login", &login(&ci, "", json!(audience))));
     job.post(RENEW, &json!({"increment": "5h"})).expect(200);
     assert!(ttl(&job) <= 3_600);
 
     let pod_login = login(&k8s, "pod", json!(["vault", "b"]));
-    let pods = [(); 2].map(|()| holding(&client, &client.post("auth/kubernetes/login", &pod_login)));
+    let pods =
+        [(); 2].map(|()| client_from(&client, &client.post("auth/kubernetes/login", &pod_login)));
     assert_eq!(pods[0].post(REVOKE, &json!({})).status, 204);
     assert_eq!(pods[1].get(LOOKUP).data()["meta"]["role"], "pod");
     // External Secrets logs in once for each object, which exceeds the limit of `coffer login`.

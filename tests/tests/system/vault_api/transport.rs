@@ -25,7 +25,10 @@ fn reader(node: &Node) -> Client {
 fn read_counts(node: &Node, caller: &str) -> Vec<u64> {
     let lines = as_root(node, &format!("audit --who {caller} -n 1000 --format json"));
     let records = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    records.filter(|record| record["Log"] == "reads").map(|record| record["Times"].as_u64().unwrap()).collect()
+    records
+        .filter(|record| record["Log"] == "reads")
+        .map(|record| record["Times"].as_u64().unwrap())
+        .collect()
 }
 
 #[test]
@@ -122,7 +125,10 @@ fn repeated_reads_are_counted_and_still_authorized() {
     let counts = read_counts(&node, "app");
     assert!(counts.len() < 6 && counts.iter().sum::<u64>() == 320, "{counts:?}");
     let readers = as_root(&node, "audit reads shop-db");
-    assert!(readers.lines().any(|line| line.contains("app") && line.contains(" 320 ")), "{readers}");
+    assert!(
+        readers.lines().any(|line| line.contains("app") && line.contains(" 320 ")),
+        "{readers}"
+    );
 
     Client::socket(&node).post(PATH, &json!({ "data": { "value": "new" } })).expect(200);
     assert_eq!(app.get(PATH).data()["data"]["value"], "new");

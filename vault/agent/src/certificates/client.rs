@@ -89,7 +89,8 @@ impl CertificateClient {
         let (local_key, csr) = match grant.per {
             Per::Service => (None, Vec::new()),
             Per::Task => {
-                let new_key = NewKey::generate(grant.key_type, &entropy::source()).map_err(fault)?;
+                let new_key =
+                    NewKey::generate(grant.key_type, &entropy::source()).map_err(fault)?;
                 let key = super::guarded(new_key.key.expose_pem().as_bytes(), "").map_err(fault)?;
                 (Some(key), new_key.csr.into_bytes())
             }
@@ -152,7 +153,8 @@ impl CertificateClient {
         F: Future<Output = Result<T, Status>>,
     {
         let role_changed = || Status::unavailable("this node is changing its role");
-        let timed_out = |_| Status::unavailable("the managers did not respond: see 'coffer status'");
+        let timed_out =
+            |_| Status::unavailable("the managers did not respond: see 'coffer status'");
         let mut roles = self.roles.clone();
         let role = roles.borrow_and_update().clone().ok_or_else(role_changed)?;
         tokio::select! {

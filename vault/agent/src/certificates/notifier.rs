@@ -83,9 +83,10 @@ impl Notifier {
         let Some(command) = grant.exec.clone() else { return Ok(()) };
         match program.send(Notification::Command(command)).await? {
             ProbeOutcome::Exited(0) => Ok(()),
-            failure => {
-                Err(NotLoaded::Failed(format!("the reload command {}", health::last(failure))))
-            }
+            failure => Err(NotLoaded::Failed(format!(
+                "the reload command {}",
+                health::describe_outcome(failure)
+            ))),
         }
     }
 }

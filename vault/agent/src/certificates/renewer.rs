@@ -127,7 +127,12 @@ impl Renewer {
     }
 
     /// Starts renewing the certificates of a task that was started or adopted.
-    pub(crate) fn start(mut self, job: &Job, certificates: &[HeldCertificate], prober: Prober) -> Renewals {
+    pub(crate) fn start(
+        mut self,
+        job: &Job,
+        certificates: &[HeldCertificate],
+        prober: Prober,
+    ) -> Renewals {
         let (sender, updates) = mpsc::channel(1);
         let mut running = JoinSet::new();
         if !certificates.is_empty() {
@@ -180,7 +185,8 @@ impl Renewer {
     }
 
     async fn fetch(&self, slot: &Slot) -> Result<Fetched, Status> {
-        let certificate = self.held.get(usize::from(slot.position)).map(|certificate| &certificate.current);
+        let certificate =
+            self.held.get(usize::from(slot.position)).map(|certificate| &certificate.current);
         self.client.fetch(&self.team, (self.task, slot.position), &slot.grant, certificate).await
     }
 
@@ -248,7 +254,9 @@ impl Renewer {
     }
 
     fn report(&mut self) {
-        if let Some(expiry_secs) = self.held.iter().map(|certificate| certificate.current.expires_at_secs).min() {
+        if let Some(expiry_secs) =
+            self.held.iter().map(|certificate| certificate.current.expires_at_secs).min()
+        {
             self.client.expiries.lock().insert(self.task, (self.service.clone(), expiry_secs));
         }
         for (slot, certificate) in self.slots.iter_mut().zip(&self.held) {
@@ -269,7 +277,12 @@ impl Slot {
     }
 
     /// Reports the certificate's status if it has changed.
-    fn report(&mut self, task: TaskId, certificate: Option<&HeldCertificate>, client: &CertificateClient) {
+    fn report(
+        &mut self,
+        task: TaskId,
+        certificate: Option<&HeldCertificate>,
+        client: &CertificateClient,
+    ) {
         let error = self.request.error.as_ref().or(self.notification.error.as_ref());
         let report = TaskCertificateReport {
             task,
@@ -283,7 +296,8 @@ impl Slot {
             return;
         }
         if let Some(error) = error {
-            let expires_at_secs = certificate.map(|certificate| certificate.current.expires_at_secs);
+            let expires_at_secs =
+                certificate.map(|certificate| certificate.current.expires_at_secs);
             tracing::warn!(%task, certificate = self.grant.target, error, expires_at_secs, "cannot update a task's certificate; retrying");
         }
         client.report(self.reported.insert(report).clone());

@@ -44,7 +44,9 @@ pub(super) fn is_stranded(container: &InspectedContainer, was_refused: bool) -> 
     let was_unreachable = status == "exited"
         && (error.contains(&format!("plugin \"{DRIVER}\""))
             || error.contains(&format!("{DRIVER}.sock")));
-    container.always_restarts() && !running && if is_our_error { was_refused } else { was_unreachable }
+    container.always_restarts()
+        && !running
+        && if is_our_error { was_refused } else { was_unreachable }
 }
 
 /// Finds a container's ID in a `cgroup` file: `/docker/ID` or `/system.slice/docker-ID.scope`. Uses
@@ -90,7 +92,7 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
     let id = if user.belongs_to_swarm() {
         replace(&engine, &user, deadline).await?
     } else {
-        engine.order(&user.id, "restart").await.map_err(|error| chain(&error))?;
+        engine.run_action(&user.id, "restart").await.map_err(|error| chain(&error))?;
         user.id
     };
     let inspect = async || engine.inspect(&id).await.map_err(|error| chain(&error));
@@ -98,7 +100,8 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
     let start = Instant::now();
     while Instant::now() < deadline {
         let current = inspect().await?;
-        if current.state.status != "running" || current.state.started_at != initial.state.started_at {
+        if current.state.status != "running" || current.state.started_at != initial.state.started_at
+        {
             return Err(format!("{EXITED}; see: docker logs {}", user.name));
         }
         match current.health() {
@@ -116,8 +119,9 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
 /// both containers running.
 async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Result<String, String> {
     let list = async || engine.users_of(DRIVER, &user.volumes).await.map_err(|error| chain(&error));
-    let existing_ids: Vec<String> = list().await?.into_iter().map(|container| container.id).collect();
-    engine.order(&user.id, "stop").await.map_err(|error| chain(&error))?;
+    let existing_ids: Vec<String> =
+        list().await?.into_iter().map(|container| container.id).collect();
+    engine.run_action(&user.id, "stop").await.map_err(|error| chain(&error))?;
     let is_replacement = |container: &VolumeUser| {
         container.swarm_service() == user.swarm_service()
             && container.state != "created"
@@ -153,7 +157,8 @@ mod tests {
 
     #[test]
     fn only_containers_with_failed_volume_mounts_are_started_again() {
-        let our_error = format!("VolumeDriver.Mount: volume shop {}: locked", super::super::UNAVAILABLE);
+        let our_error =
+            format!("VolumeDriver.Mount: volume shop {}: locked", super::super::UNAVAILABLE);
         let no_plugin_error = "error looking up volume plugin coffer: plugin \"coffer\" not found";
         for (status, policy, error, was_refused, expected) in [
             ("exited", "always", our_error.as_str(), true, true),

@@ -235,7 +235,7 @@ impl Volumes {
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
         let inner = &mut *self.inner.lock();
         // No task started in time, or it has just exited.
-        let Some(sources @ [.., source]) = inner.read.get(name).map(Vec::as_slice) else {
+        let Some(sources @ [.., source]) = inner.sources.get(name).map(Vec::as_slice) else {
             return Err(match inner.assigned {
                 Some(_) => CredentialError::NoTask(name.to_owned()),
                 None => CredentialError::Unknown,
@@ -247,8 +247,9 @@ impl Volumes {
         if source.is_certificate(file) {
             let start = inner.ledger.starts.entry(request.unit.clone()).or_default();
             let version = start.pin(pid, file.name.as_str(), file.version);
-            let pinned =
-                sources.iter().find_map(|source| source.certificate_credential(&request.id, version));
+            let pinned = sources
+                .iter()
+                .find_map(|source| source.certificate_credential(&request.id, version));
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
         }
         let details = OpenDetails {
@@ -329,7 +330,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unit_waits_then_gets_secret_from_newest_task() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let volumes = volumes_in(dir.path());
         let request =
             |id: &str| CredentialRequest { unit: "shop.service".to_owned(), id: id.to_owned() };

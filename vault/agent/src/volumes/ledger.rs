@@ -126,11 +126,16 @@ mod pairs {
 
     type Records = BTreeMap<(String, String), Record>;
 
-    pub(super) fn serialize<S: Serializer>(records: &Records, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        records: &Records,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(records)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Records, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        deserializer: D,
+    ) -> Result<Records, D::Error> {
         Vec::deserialize(deserializer).map(Records::from_iter)
     }
 }
@@ -141,8 +146,15 @@ mod versions {
 
     use super::{Deserialize, Deserializer, HeldVersion, ObjectId, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(versions: &[HeldVersion], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(versions.iter().map(|version| (version.object.as_str(), version.version, version.is_standby)))
+    pub(super) fn serialize<S: Serializer>(
+        versions: &[HeldVersion],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(
+            versions
+                .iter()
+                .map(|version| (version.object.as_str(), version.version, version.is_standby)),
+        )
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(

@@ -12,14 +12,14 @@ use rustix::fs::CWD;
 use rustix::mount::{MountFlags, MountPropagationFlags, MoveMountFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-const OWN: &str = "own";
-const SHOWN: &str = "shown";
+const DAEMON_DIR: &str = "own";
+const ENGINE_DIR: &str = "shown";
 const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(MountFlags::NOEXEC);
 const OPTIONS: &std::ffi::CStr = c"mode=0700,size=1m";
 
 /// Returns the name and writable directory of each existing volume.
 pub(super) fn existing(dir: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
-    let entries = match fs::read_dir(dir.join(OWN)) {
+    let entries = match fs::read_dir(dir.join(DAEMON_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -34,11 +34,11 @@ pub(super) fn existing(dir: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
 
 /// Mounts a volume where the next daemon will find it.
 pub(super) fn mount_for_daemon(dir: &Path, name: &str, root: BorrowedFd<'_>) -> io::Result<()> {
-    attach(dir, &dir.join(OWN).join(name), root)
+    attach(dir, &dir.join(DAEMON_DIR).join(name), root)
 }
 
 pub(super) fn engine_path(dir: &Path, name: &str) -> PathBuf {
-    dir.join(SHOWN).join(name)
+    dir.join(ENGINE_DIR).join(name)
 }
 
 /// Mounts a volume in the engine's mount namespace, which may differ from ours.
@@ -72,14 +72,14 @@ pub(super) fn mount_for_engine(
 }
 
 pub(super) fn unmount_volume(dir: &Path, name: &str) {
-    for mount_point in [dir.join(OWN).join(name), engine_path(dir, name)] {
+    for mount_point in [dir.join(DAEMON_DIR).join(name), engine_path(dir, name)] {
         // Ignore errors. Either mount may be missing or in another namespace, and the volume is
         // already empty.
         rustix::mount::unmount(&mount_point, UnmountFlags::DETACH).ok();
         fs::remove_dir(&mount_point).ok();
     }
     // Remove the parent tmpfs along with the last volume.
-    if fs::read_dir(dir.join(OWN)).is_ok_and(|mut existing| existing.next().is_none()) {
+    if fs::read_dir(dir.join(DAEMON_DIR)).is_ok_and(|mut existing| existing.next().is_none()) {
         rustix::mount::unmount(dir, UnmountFlags::DETACH).ok();
         fs::remove_dir(dir).ok();
     }
@@ -88,10 +88,10 @@ pub(super) fn unmount_volume(dir: &Path, name: &str) {
 fn attach(dir: &Path, mount_point: &Path, tree: BorrowedFd<'_>) -> io::Result<()> {
     let create_dir = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     // This directory exists only after the tmpfs has been mounted.
-    if !dir.join(OWN).exists() {
+    if !dir.join(DAEMON_DIR).exists() {
         create_dir(dir)?;
         rustix::mount::mount("tmpfs", dir, "tmpfs", INERT, OPTIONS)?;
-        create_dir(&dir.join(OWN))?;
+        create_dir(&dir.join(DAEMON_DIR))?;
     }
     // Make the mount private, or the secrets would propagate to every namespace that receives this
     // host's mounts. This is repeated each time, because a copy of the mount in another namespace

@@ -96,7 +96,8 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     // Read this last: success proves that the process was still alive during the lookups above.
     let program = program_of(pid);
-    let Some(details) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat)) else {
+    let Some(details) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat))
+    else {
         return;
     };
     let origin = match container_in(&groups) {
@@ -139,7 +140,9 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
         let previous_names: BTreeMap<String, String> = std::mem::replace(&mut names, latest);
         for ((origin, details), (timestamp, count)) in opens {
             let name = match &origin {
-                Origin::Container(id) => names.get(id).or_else(|| previous_names.get(id)).or(Some(id)),
+                Origin::Container(id) => {
+                    names.get(id).or_else(|| previous_names.get(id)).or(Some(id))
+                }
                 Origin::Mount(mount) => mounts.get(mount).copied(),
                 Origin::Host => None,
             };

@@ -137,7 +137,11 @@ struct VolumeEntry {
     mountpoint: PathBuf,
 }
 
-async fn respond(volumes: &Volumes, engine_pid: i32, request: Request<Incoming>) -> Response<String> {
+async fn respond(
+    volumes: &Volumes,
+    engine_pid: i32,
+    request: Request<Incoming>,
+) -> Response<String> {
     let call = request.uri().path().trim_start_matches('/').to_owned();
     let body = unix::read(request.into_body()).await.ok();
     let request = body.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
@@ -145,7 +149,8 @@ async fn respond(volumes: &Volumes, engine_pid: i32, request: Request<Incoming>)
     let body =
         result.unwrap_or_else(|error| VolumeResponse::Err(coffer_os::error_chain::chain(&error)));
     let mut response = Response::new(serde_json::to_string(&body).expect("volume paths are UTF-8"));
-    let content_type = hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
+    let content_type =
+        hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, content_type);
     response
 }

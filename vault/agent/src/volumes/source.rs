@@ -25,7 +25,7 @@ pub struct Source {
     /// The object and name of each file that follows the `standby` label.
     pub standby_files: BTreeSet<(ObjectId, String)>,
     /// The previous files of each certificate, for a unit that was starting during a renewal.
-    pub former_certificates: Vec<File>,
+    pub previous_certificates: Vec<File>,
 }
 
 /// The in-memory files that containers mount.
@@ -71,7 +71,7 @@ impl Source {
         id: &str,
         version: u64,
     ) -> Option<(&File, Vec<HeldVersion>)> {
-        let mut files = self.files.iter().chain(&self.former_certificates);
+        let mut files = self.files.iter().chain(&self.previous_certificates);
         let file = files.find(|file| file.version == version && self.has_id(file, id))?;
         Some((file, vec![self.version_of(file)?]))
     }

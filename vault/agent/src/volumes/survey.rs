@@ -72,7 +72,8 @@ impl Survey {
         self.inspected = inspected;
         let ledger = &mut volumes.inner.lock().ledger;
         let live_users = self.containers.values().filter(|user| user.is_alive());
-        let mounts = live_users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
+        let mounts =
+            live_users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
         let records = mounts.map(|(user, volume)| {
             let key = (user.id.clone(), volume.clone());
             let record = self.record_of(user, &key, ledger);
@@ -127,7 +128,8 @@ impl Survey {
             }
             !unit.is_stopped && load.note == unit.invocation
         });
-        let loaded_units: BTreeSet<&String> = inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
+        let loaded_units: BTreeSet<&String> =
+            inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
         inner.loads_counted.retain(|unit, _| loaded_units.contains(unit));
         inner.ledger.starts.retain(|unit, _| loaded_units.contains(unit));
         Ok(())
@@ -173,7 +175,9 @@ impl Survey {
             volume: volume.clone(),
             id: id.clone(),
             is_outdated: is_running && !current.is_empty() && held != current,
-            healthy_run: healthy.map(|details| details.state.started_at.clone()).unwrap_or_default(),
+            healthy_run: healthy
+                .map(|details| details.state.started_at.clone())
+                .unwrap_or_default(),
             consumer: Consumer {
                 kind: HolderKind::Container,
                 name: record.name.clone(),

@@ -16,13 +16,13 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         service,
         files,
         standby_files: BTreeSet::new(),
-        former_certificates: Vec::new(),
+        previous_certificates: Vec::new(),
     }
 }
 
 #[test]
 fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
     volumes.publish("web", source(1, Vec::new()));
     volumes.expect("web", source(3, Vec::new()).task);
@@ -36,7 +36,7 @@ fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
 
 #[tokio::test(start_paused = true)]
 async fn mount_waits_only_if_a_task_may_start() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
     volumes.create("web").unwrap();
     let rows: [(Option<&[&str]>, Duration); 4] = [
@@ -58,7 +58,7 @@ async fn mount_waits_only_if_a_task_may_start() {
 
 #[tokio::test(start_paused = true)]
 async fn task_waits_until_a_first_unit_is_reported() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
     let is_blocked =
         async || timeout_at(Instant::now(), volumes.until_use_is_reported("web")).await.is_err();

@@ -98,7 +98,7 @@ impl Volumes {
             reported.contains(name)
                 || !is_mounted && ledger.loads.values().all(|load| load.name != name)
         };
-        timeout(WORKER_CALL_MAX, self.filled(name, is_reported)).await.ok();
+        timeout(WORKER_CALL_MAX, self.wait_until(name, is_reported)).await.ok();
     }
 }
 
@@ -204,7 +204,8 @@ impl Watcher {
     }
 
     fn restart_next(&mut self, volume: String, consumers: &[TrackedConsumer]) {
-        let next = consumers.iter().find(|tracked| tracked.volume == volume && wants_restart(tracked));
+        let next =
+            consumers.iter().find(|tracked| tracked.volume == volume && wants_restart(tracked));
         let Some(next) = next.filter(|_| !self.restarting.contains_key(&volume)) else { return };
         tracing::info!(volume, kind = %next.consumer.kind, name = next.consumer.name, "restarting after a rotation");
         let engine = self.volumes.engine.clone();
@@ -361,7 +362,7 @@ impl Watcher {
             if !is_served {
                 continue;
             }
-            if let Err(error) = self.volumes.engine.order(&user.id, "start").await {
+            if let Err(error) = self.volumes.engine.run_action(&user.id, "start").await {
                 tracing::warn!(container, error = chain(&error), "cannot start a container");
             } else {
                 tracing::info!(container, "started a container now that its volume is available");

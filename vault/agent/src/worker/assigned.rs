@@ -50,7 +50,8 @@ impl WorkerAssignments {
     /// Waits for a session, and returns its reporter.
     pub(crate) async fn wait_for_reporter(&self) -> Reporter {
         let mut reporters = self.reporter.subscribe();
-        let reporter = reporters.wait_for(Option::is_some).await.ok().and_then(|reporter| reporter.clone());
+        let reporter =
+            reporters.wait_for(Option::is_some).await.ok().and_then(|reporter| reporter.clone());
         reporter.expect("the channel stays open, because `self` owns the sender")
     }
 
@@ -133,7 +134,7 @@ impl ReceivedAssignments {
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::service::assignment::Facts;
+    use coffer_core::service::assignment::TaskMetadata;
     use coffer_core::service::task::TaskState;
 
     use super::*;
@@ -146,7 +147,7 @@ mod tests {
             let labels = Labels::default();
             received.share(Assignment {
                 spec: Some(Arc::default()),
-                facts: Some(Arc::new(Facts {
+                facts: Some(Arc::new(TaskMetadata {
                     service,
                     service_name: "web".into(),
                     labels,

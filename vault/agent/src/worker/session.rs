@@ -75,7 +75,7 @@ pub(super) enum SessionError {
 /// The information that a worker reports about itself.
 #[derive(Clone)]
 pub struct WorkerInfo {
-    pub described: WorkerDescription,
+    pub description: WorkerDescription,
     /// The location of this node's log of secret opens.
     pub opens: PathBuf,
     /// The output of this node's tasks.
@@ -85,8 +85,8 @@ pub struct WorkerInfo {
 }
 
 impl WorkerInfo {
-    fn now(&mut self) -> WorkerDescription {
-        let mut description = self.described.clone();
+    fn current_description(&mut self) -> WorkerDescription {
+        let mut description = self.description.clone();
         description.machine.engine_silent_since = *self.engine_silent_since.borrow_and_update();
         description
     }
@@ -133,7 +133,7 @@ pub async fn keep_session(
         for peer in worker.managers() {
             let start = Instant::now();
             let outcome = run_session(worker, info, &peer, control).await;
-            worker.seen.send_modify(|status| status.through = None);
+            worker.session_status.send_modify(|status| status.through = None);
             match outcome {
                 Ok(SessionOutcome::LoopExit(exit)) => return exit,
                 Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
@@ -226,10 +226,13 @@ async fn run_session(
         _ = stop_requested(control) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
     let mut roots = worker.tls.roots();
-    let result = timeout(WORKER_CALL_MAX, session::begin(channel, &info.now(), &roots)).await;
-    let (mut session, mut session_updates, first_update) = result.map_err(|_| SessionError::TimedOut)??;
+    let result =
+        timeout(WORKER_CALL_MAX, session::begin(channel, &info.current_description(), &roots))
+            .await;
+    let (mut session, mut session_updates, first_update) =
+        result.map_err(|_| SessionError::TimedOut)??;
     tracing::info!(manager = peer.addr, "opened a session with the managers");
-    worker.seen.send_modify(|status| status.through = Some(peer.clone()));
+    worker.session_status.send_modify(|status| status.through = Some(peer.clone()));
     if apply_update(worker, first_update).await? {
         return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
     }
@@ -260,7 +263,7 @@ async fn run_session(
             }
             update = assignments.next() => worker.assigned.apply(&mut received, update?),
             () = sleep_until(next_heartbeat) => {
-                let period = timeout(WORKER_CALL_MAX, session.heartbeat(&info.now())).await;
+                let period = timeout(WORKER_CALL_MAX, session.heartbeat(&info.current_description())).await;
                 let period = period.map_err(|_| SessionError::TimedOut)??;
                 next_heartbeat = Instant::now() + period.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
             }
@@ -348,9 +351,9 @@ impl Drop for ReporterGuard<'_> {
 
 /// Applies a session update. Returns whether this node has been promoted to manager.
 async fn apply_update(worker: &Worker, update: SessionUpdate) -> Result<bool, SessionError> {
-    let SessionUpdate { role, availability, managers, roots, is_renewal_wanted } = update;
+    let SessionUpdate { role, availability, managers, roots, is_renewal_requested } = update;
     worker.announced.send_replace(managers);
-    worker.seen.send_modify(|status| {
+    worker.session_status.send_modify(|status| {
         *status = SessionStatus { availability: Some(availability), ..std::mem::take(status) };
     });
     worker.trust_roots(&roots).await?;
@@ -361,7 +364,7 @@ async fn apply_update(worker: &Worker, update: SessionUpdate) -> Result<bool, Se
         }
         return Ok(worker.is_certified(role));
     }
-    if is_renewal_wanted || !is_certified {
+    if is_renewal_requested || !is_certified {
         worker.wants_renewal.notify_one();
     }
     Ok(false)

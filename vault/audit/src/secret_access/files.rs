@@ -77,7 +77,7 @@ impl Files {
         let before = (self.number, self.chain.clone());
         for (timestamp, details, times) in records {
             self.number += 1;
-            let record = OpenLogEntry { number: self.number, at: timestamp, what: details, times };
+            let record = OpenLogEntry { number: self.number, at: timestamp, details, times };
             let (line, chain) = line_of(&record, &self.chain);
             lines.push_str(&line);
             lines.push('\n');
@@ -121,7 +121,7 @@ fn ends_a_line(path: &Path) -> io::Result<bool> {
 }
 
 fn line_of(record: &OpenLogEntry, previous: &str) -> (String, String) {
-    let OpenLogEntry { number, at: timestamp, what: details, times } = record;
+    let OpenLogEntry { number, at: timestamp, details, times } = record;
     let OpenDetails { task, service, object, version, pid, uid, program, is_refused, reader, gap } =
         details;
     let mut line = json!({
@@ -171,11 +171,15 @@ pub(super) fn read(line: &[u8]) -> Option<(OpenLogEntry, String)> {
         gap: text("Gap").unwrap_or_default().to_owned(),
     };
     let timestamp = Timestamp::from_nanos(number("At")?);
-    let record = OpenLogEntry { number: number("Number")?, at: timestamp, what: details, times: number("Times")? };
+    let record =
+        OpenLogEntry { number: number("Number")?, at: timestamp, details, times: number("Times")? };
     Some((record, text("Chain")?.to_owned()))
 }
 
-pub(super) fn verify(directory: &Path, should_continue: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
+pub(super) fn verify(
+    directory: &Path,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<(u64, u64), String> {
     let mut first = 0;
     let mut last = 0;
     // The oldest line cannot be checked, because its predecessor has been deleted.
@@ -195,7 +199,8 @@ pub(super) fn verify(directory: &Path, should_continue: &dyn Fn() -> bool) -> Re
                 continue;
             };
             let chains_from = |previous: &String| line_of(&record, previous).1 == chain;
-            if !previous.as_ref().is_none_or(chains_from) || (last > 0 && record.number != last + 1) {
+            if !previous.as_ref().is_none_or(chains_from) || (last > 0 && record.number != last + 1)
+            {
                 return Err(format!(
                     "{}: the hash chain is broken; a record was changed, removed or reordered",
                     location()

@@ -50,10 +50,11 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     // cannot hide one.
     let log_files: Vec<LogFile> =
         (0..FILES_KEPT).filter_map(|age| LogFile::open(&path(directory, age))).collect();
-    let oldest = log_files
-        .last()
-        .map_or((1, Timestamp::from_nanos(0)), |log_file| (log_file.first.number, log_file.first.at));
-    let mut page = Page::begin(span, oldest, log_files.first().map_or(0, |log_file| log_file.last.number));
+    let oldest = log_files.last().map_or((1, Timestamp::from_nanos(0)), |log_file| {
+        (log_file.first.number, log_file.first.at)
+    });
+    let mut page =
+        Page::begin(span, oldest, log_files.first().map_or(0, |log_file| log_file.last.number));
     let log_file = if span.is_backwards {
         log_files.iter().find(|log_file| log_file.first.number <= page.next)
     } else {
@@ -99,7 +100,7 @@ fn field(line: &str, name: &str) -> Option<u64> {
 }
 
 fn terms(record: &OpenLogEntry) -> impl Iterator<Item = Term<'_>> + Clone {
-    let details = &record.what;
+    let details = &record.details;
     let terms = [
         Some(Term::Call(OPEN_CALL)),
         Some(Term::Who(details.task.as_str())),

@@ -47,7 +47,12 @@ impl ServiceLines {
 
     /// Returns true if the rate limits allow these opens to be logged now. Otherwise, holds them
     /// until `release` is called.
-    pub(super) fn admit_or_hold(&mut self, timestamp: Timestamp, details: OpenDetails, opens: u64) -> bool {
+    pub(super) fn admit_or_hold(
+        &mut self,
+        timestamp: Timestamp,
+        details: OpenDetails,
+        opens: u64,
+    ) -> bool {
         let mut version = details.version;
         let now_secs = timestamp.secs();
         let source = Source { version: SEVERAL_VERSIONS, ..details.without_process() };
@@ -108,12 +113,12 @@ impl ServiceLines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secret_access::tests::what;
+    use crate::secret_access::tests::open_details;
 
     #[test]
     fn old_versions_are_forgotten() {
         let mut lines = ServiceLines::new(0);
-        let source = what(0, "");
+        let source = open_details(0, "");
         assert!((1..1_000).all(|version| lines.remember(&source, version)));
         assert!(!lines.remember(&source, 900));
         assert_eq!(lines.written[&source].len(), WRITTEN_VERSIONS_MAX);

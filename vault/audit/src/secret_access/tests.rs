@@ -4,7 +4,7 @@ use super::*;
 use crate::Filter;
 use crate::tests::all_pages;
 
-pub(super) fn what(pid: u32, program: &str) -> OpenDetails {
+pub(super) fn open_details(pid: u32, program: &str) -> OpenDetails {
     OpenDetails {
         task: TaskId::from_entropy([1; 17]),
         service: Some(ServiceId::from_entropy([2; 17])),
@@ -20,7 +20,7 @@ pub(super) fn what(pid: u32, program: &str) -> OpenDetails {
 }
 
 fn record(pid: u32) -> (Timestamp, OpenDetails, u64) {
-    (Timestamp::from_nanos(5), what(pid, "/bin/\"x\"\n"), 7)
+    (Timestamp::from_nanos(5), open_details(pid, "/bin/\"x\"\n"), 7)
 }
 
 fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEntry> {
@@ -29,15 +29,17 @@ fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEn
 
 #[test]
 fn paging_covers_all_files_in_both_directions() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let object = ObjectId::from_entropy([9; 17]);
     let mut written = Vec::new();
     for age in [2, 1, 0] {
         let mut files = Files::open(dir.path()).unwrap();
-        let matching_open = |pid| OpenDetails { object: object.to_string(), ..what(pid, "/bin/cat") };
-        let opens = (0..60)
-            .map(|pid| if pid % 3 == 0 { (record(pid).0, matching_open(pid), 1) } else { record(pid) });
-        written.extend(files.write(opens).into_iter().filter(|entry| entry.what.pid % 3 == 0));
+        let matching_open =
+            |pid| OpenDetails { object: object.to_string(), ..open_details(pid, "/bin/cat") };
+        let opens = (0..60).map(|pid| {
+            if pid % 3 == 0 { (record(pid).0, matching_open(pid), 1) } else { record(pid) }
+        });
+        written.extend(files.write(opens).into_iter().filter(|entry| entry.details.pid % 3 == 0));
         let older = [(1, 2), (0, 1)].into_iter().filter(|_| age > 0);
         older.for_each(|(from, to)| {
             drop(std::fs::rename(files::path(dir.path(), from), files::path(dir.path(), to)));
@@ -53,7 +55,7 @@ fn paging_covers_all_files_in_both_directions() {
 
 #[test]
 fn order_and_numbering_survive_reopening() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let mut written = Vec::new();
     for round in 0..3 {
         let mut files = Files::open(dir.path()).unwrap();
@@ -68,7 +70,7 @@ fn order_and_numbering_survive_reopening() {
 // Covers case 56 in docs/attacks.md.
 #[test]
 fn tampering_breaks_the_chain_but_torn_writes_do_not() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let path = dir.path().join("opens.jsonl");
     let mut files = Files::open(dir.path()).unwrap();
     files.write((1..5).map(record));
@@ -95,16 +97,20 @@ fn tampering_breaks_the_chain_but_torn_writes_do_not() {
 fn opens_from_many_processes_use_bounded_memory() {
     let mut buffer = OpenBuffer::default();
     for pid in 1..=40_000 {
-        buffer.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+        buffer.count(Timestamp::default(), open_details(pid, "/bin/cat"), 1);
     }
     for number in 0..20_000 {
-        buffer.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")), 1);
+        buffer.count(Timestamp::default(), open_details(1_000_000, &format!("/tmp/{number}")), 1);
     }
     for uid in 0..20_000 {
-        buffer.count(Timestamp::default(), OpenDetails { uid, ..what(1_000_000, "/bin/cat") }, 1);
+        buffer.count(
+            Timestamp::default(),
+            OpenDetails { uid, ..open_details(1_000_000, "/bin/cat") },
+            1,
+        );
     }
     assert!(buffer.counted.len() <= 2 * TASK_LINES + 2, "{}", buffer.counted.len());
-    let other = OpenDetails { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
+    let other = OpenDetails { task: TaskId::from_entropy([3; 17]), ..open_details(7, "/bin/cat") };
     buffer.count(Timestamp::default(), other.clone(), 1);
     assert!(buffer.counted.contains_key(&other), "another task's open is not aggregated");
     assert_eq!(buffer.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
@@ -122,7 +128,11 @@ fn sustained_opens_do_not_evict_other_records() {
         // The service's tasks are short-lived and keep being replaced.
         let task = TaskId::from_entropy([u8::try_from(secs / 100).unwrap(); 17]);
         for pid in 1..=70 {
-            buffer.count(timestamp, OpenDetails { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
+            buffer.count(
+                timestamp,
+                OpenDetails { task, ..open_details(pid, &format!("/tmp/{pid}")) },
+                1,
+            );
         }
         buffer.is_ending = secs == 9_999;
         let records = buffer.take(secs);
@@ -139,10 +149,10 @@ fn sustained_opens_do_not_evict_other_records() {
 fn first_open_of_secret_is_logged_promptly_despite_flood() {
     let mut buffer = OpenBuffer::default();
     for pid in 1..2_000 {
-        buffer.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+        buffer.count(Timestamp::default(), open_details(pid, "/bin/cat"), 1);
         buffer.take(0);
     }
-    let first_open = OpenDetails { object: "prize".to_owned(), ..what(1, "/bin/cat") };
+    let first_open = OpenDetails { object: "prize".to_owned(), ..open_details(1, "/bin/cat") };
     buffer.count(Timestamp::default(), first_open.clone(), 1);
     assert_eq!(buffer.take(0), [(first_open, (Timestamp::default(), 1))]);
 }
@@ -165,7 +175,11 @@ fn record_delay_stays_bounded_under_frequent_rotation() {
     for secs in 1..=SECS {
         let timestamp = Timestamp::from_nanos(secs * 1_000_000_000);
         for pid in [1, 2] {
-            buffer.count(timestamp, OpenDetails { version: secs, ..what(pid, "/bin/cat") }, 1);
+            buffer.count(
+                timestamp,
+                OpenDetails { version: secs, ..open_details(pid, "/bin/cat") },
+                1,
+            );
         }
         let records = buffer.take(secs);
         lines += records.len();
@@ -181,10 +195,14 @@ fn first_opens_are_logged_promptly_after_many_rotations() {
     for version in 1..=10_000 {
         let secs = version * 180;
         let timestamp = Timestamp::from_nanos(secs * 1_000_000_000);
-        let open_by = |pid| OpenDetails { version, ..what(pid, "/bin/cat") };
+        let open_by = |pid| OpenDetails { version, ..open_details(pid, "/bin/cat") };
         // Opens of another secret use up the rate limit.
         for pid in 1..=20 {
-            buffer.count(timestamp, OpenDetails { object: "other".into(), ..what(pid, "/bin/cat") }, 1);
+            buffer.count(
+                timestamp,
+                OpenDetails { object: "other".into(), ..open_details(pid, "/bin/cat") },
+                1,
+            );
         }
         buffer.count(timestamp, open_by(1), 1);
         assert!(buffer.take(secs).contains(&(open_by(1), (timestamp, 1))), "version {version}");

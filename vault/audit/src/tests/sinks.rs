@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::*;
 
-fn with_sink(dir: &TestFolder, sink: Option<Sink>) -> Audit {
+fn with_sink(dir: &TestDir, sink: Option<Sink>) -> Audit {
     let settings =
         Settings { max_bytes: 4 << 20, sinks: sink.into_iter().collect(), ..Settings::default() };
     open_at(dir.path(), settings).unwrap()
@@ -23,8 +23,8 @@ fn wait_until(description: &str, condition: impl Fn() -> bool) {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn stalled_sink_blocks_nothing_and_reports_missed_records() {
-    let dir = coffer_testkit::folder();
-    let sink_dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
+    let sink_dir = coffer_testkit::temp_dir();
     let path = sink_dir.path().join("journal");
     let journal = UnixDatagram::bind(&path).unwrap();
     journal.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
@@ -36,11 +36,13 @@ fn stalled_sink_blocks_nothing_and_reports_missed_records() {
         let message = entry.strip_prefix("SYSLOG_IDENTIFIER=coffer-audit\nPRIORITY=6\nMESSAGE=");
         serde_json::from_str::<Value>(message.unwrap()).unwrap()
     };
-    assert!(next_line()["Detail"].as_str().unwrap().starts_with("sink changed from none to journal /"));
+    assert!(
+        next_line()["Detail"].as_str().unwrap().starts_with("sink changed from none to journal /")
+    );
     // Nothing reads from the socket during this, and it buffers only a few entries.
     audit.record_applied(large(Call::SecretsRead, 1..=800));
     audit.flush().unwrap();
-    assert!(audit.sinks()[0].behind > 0);
+    assert!(audit.sinks()[0].backlog > 0);
     let mut reads_received = 0;
     let mut has_reported_gap = false;
     for line in std::iter::repeat_with(next_line).take_while(|line| line["Index"] != 800) {
@@ -52,16 +54,18 @@ fn stalled_sink_blocks_nothing_and_reports_missed_records() {
         has_reported_gap && facts.missed > 0 && reads_received + 1 + facts.missed == 800,
         "{reads_received}, {facts:?}"
     );
-    assert_eq!(facts.trouble, Some(format!("it missed {} records", facts.missed)));
-    let details: Vec<_> =
-        held(&audit, Log::Changes).into_iter().map(|record| record.attribution.detail).collect();
+    assert_eq!(facts.problem, Some(format!("it missed {} records", facts.missed)));
+    let details: Vec<_> = stored_records(&audit, Log::Changes)
+        .into_iter()
+        .map(|record| record.attribution.detail)
+        .collect();
     assert!(details.iter().any(|detail| detail.contains("journal missed records ")), "{details:?}");
 }
 
 #[test]
 fn file_sink_resumes_and_its_removal_is_audited() {
-    let dir = coffer_testkit::folder();
-    let sink_dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
+    let sink_dir = coffer_testkit::temp_dir();
     let path = sink_dir.path().join("audit.jsonl");
     for index in 1..=2 {
         let audit = with_sink(&dir, Some(Sink::File(path.clone())));
@@ -72,6 +76,6 @@ fn file_sink_resumes_and_its_removal_is_audited() {
     let text = std::fs::read_to_string(&path).unwrap();
     let index = |line| serde_json::from_str::<Value>(line).unwrap()["Index"].as_u64().unwrap();
     assert_eq!(text.lines().map(index).collect::<Vec<_>>(), [0, 1, 2]);
-    let last = held(&with_sink(&dir, None), Log::Changes).pop().unwrap();
+    let last = stored_records(&with_sink(&dir, None), Log::Changes).pop().unwrap();
     assert!(last.attribution.detail.ends_with("audit.jsonl to none"), "{last:?}");
 }

@@ -45,7 +45,11 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             for (index, instance) in catalog.instances.iter().enumerate() {
                 // Tenants on one host may use the same ID. No ID contains a tab.
                 let is_taken = services.contains_key(&instance.id);
-                let key = if is_taken { format!("{}\t{index}", instance.id) } else { instance.id.clone() };
+                let key = if is_taken {
+                    format!("{}\t{index}", instance.id)
+                } else {
+                    instance.id.clone()
+                };
                 services.insert(key, shapes::service(instance));
             }
             let node = catalog.nodes.first().map(shapes::node);

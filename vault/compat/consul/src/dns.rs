@@ -123,8 +123,12 @@ fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, Opt
         Entry::Apex if kind == Rtype::SOA => vec![Record::Soa],
         Entry::Apex | Entry::Branch => Vec::new(),
         Entry::Host(ip) => address(ip).into_iter().collect(),
-        Entry::Service(addresses) if kind == Rtype::SRV => addresses.into_iter().map(Record::Service).collect(),
-        Entry::Service(addresses) => addresses.iter().map(SocketAddr::ip).filter_map(address).collect(),
+        Entry::Service(addresses) if kind == Rtype::SRV => {
+            addresses.into_iter().map(Record::Service).collect()
+        }
+        Entry::Service(addresses) => {
+            addresses.iter().map(SocketAddr::ip).filter_map(address).collect()
+        }
     })
 }
 

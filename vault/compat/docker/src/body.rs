@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_mins(1);
 const VALUES_MAX: usize = 100_000;
 
 /// Reads the whole body, up to the size limit.
-pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, HttpError> {
+pub(crate) async fn read_all(body: hyper::body::Incoming) -> Result<Bytes, HttpError> {
     let collected = timeout(DEADLINE, Limited::new(body, BYTES_MAX).collect()).await;
     let collected = collected.map_err(|_| {
         HttpError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")

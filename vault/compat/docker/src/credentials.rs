@@ -37,7 +37,11 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpE
 /// Returns a candidate secret name, such as `web.registry-auth`. Long service names are truncated
 /// and may collide, so later candidates get a numeric suffix.
 fn name_for(service: &str, attempt: usize) -> String {
-    let suffix = if attempt == 0 { ".registry-auth".to_owned() } else { format!(".registry-auth-{attempt}") };
+    let suffix = if attempt == 0 {
+        ".registry-auth".to_owned()
+    } else {
+        format!(".registry-auth-{attempt}")
+    };
     let prefix_len = service.floor_char_boundary(NAME_BYTES_MAX.saturating_sub(suffix.len()));
     service.get(..prefix_len).unwrap_or_default().to_owned() + &suffix
 }
@@ -47,7 +51,7 @@ fn name_for(service: &str, attempt: usize) -> String {
 async fn find_secret(
     backend: &Backend,
     service: &str,
-) -> Result<(String, Option<v1::Value>), HttpError> {
+) -> Result<(String, Option<v1::Secret>), HttpError> {
     for name in (0..NAME_ATTEMPTS).map(|attempt| name_for(service, attempt)) {
         let request = v1::InspectSecretRequest { reference: name.clone() };
         let response = rpc(calls::secrets(&backend.calls).inspect(request)).await;
@@ -106,11 +110,11 @@ pub(crate) async fn store(
     Grant::for_registry(&secret_id, &name).map_err(|error| HttpError::bad(error.to_string()))
 }
 
-fn is_named(value: &v1::Value, name: &str) -> bool {
+fn is_named(value: &v1::Secret, name: &str) -> bool {
     value.spec.as_ref().is_some_and(|spec| spec.name == name)
 }
 
-fn is_ours(value: &v1::Value, service: &str) -> bool {
+fn is_ours(value: &v1::Secret, service: &str) -> bool {
     let labels = value.spec.as_ref().map(|spec| &spec.labels);
     labels.and_then(|labels| labels.get(REGISTRY_AUTH_OF)).is_some_and(|owner| owner == service)
 }
@@ -149,7 +153,10 @@ mod tests {
         let auth_json = br#"{"username":"u","password":"p"}"#;
         let encoded = URL_SAFE.encode(auth_json);
         assert_eq!(from_headers(&headers(&encoded)).unwrap().unwrap(), auth_json);
-        assert_eq!(from_headers(&headers(encoded.trim_end_matches('='))).unwrap().unwrap(), auth_json);
+        assert_eq!(
+            from_headers(&headers(encoded.trim_end_matches('='))).unwrap().unwrap(),
+            auth_json
+        );
         assert_eq!(from_headers(&HeaderMap::new()), Ok(None));
         assert_eq!(from_headers(&headers(&URL_SAFE.encode("{}"))), Ok(None));
         for text in ["?", &URL_SAFE.encode("hunter2")] {

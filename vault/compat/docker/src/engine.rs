@@ -40,7 +40,7 @@ pub struct Engine {
 #[derive(Clone, Copy, Default)]
 struct VersionCache {
     versions: Option<Versions>,
-    asked_at: Option<Instant>,
+    checked_at: Option<Instant>,
 }
 
 impl Engine {
@@ -52,9 +52,9 @@ impl Engine {
     pub(crate) async fn get_json(&self, path: &str) -> Result<Value, HttpError> {
         let local = Local::at(self.socket.clone());
         let body = (JSON, String::new());
-        let bytes = local.answer(Method::GET, path, body, DEADLINE).await;
-        serde_json::from_slice(&bytes.map_err(|error| broken(&error))?)
-            .map_err(|error| broken(&error))
+        let bytes = local.fetch(Method::GET, path, body, DEADLINE).await;
+        serde_json::from_slice(&bytes.map_err(|error| engine_error(&error))?)
+            .map_err(|error| engine_error(&error))
     }
 
     /// Forwards a client's request to the engine.
@@ -65,7 +65,8 @@ impl Engine {
         let mut sender = connect(&self.socket).await?;
         let on_upgrade =
             request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
-        let mut response = sender.send_request(request).await.map_err(|error| broken(&error))?;
+        let mut response =
+            sender.send_request(request).await.map_err(|error| engine_error(&error))?;
         let Some(client) =
             on_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         else {
@@ -87,25 +88,26 @@ impl Engine {
 
     /// Returns the cached range of API versions that both the engine and this server support.
     pub(crate) fn known_versions(&self) -> Versions {
-        self.version_cache.lock().versions.unwrap_or(Versions::OWN)
+        self.version_cache.lock().versions.unwrap_or(Versions::SUPPORTED)
     }
 
     /// Returns the supported API versions, refreshing the cache if it is stale. Keeps the cached
     /// versions if the engine does not respond.
     pub(crate) async fn versions(&self) -> Versions {
         let is_fresh = |time: Instant| time.elapsed() < VERSION_CACHE_TTL;
-        if !self.version_cache.lock().asked_at.is_some_and(is_fresh) {
+        if !self.version_cache.lock().checked_at.is_some_and(is_fresh) {
             let response = timeout(VERSION_DEADLINE, self.get_json("/version")).await;
-            let reported = response.ok().and_then(Result::ok).and_then(|reported| Versions::shared(&reported));
+            let reported =
+                response.ok().and_then(Result::ok).and_then(|reported| Versions::shared(&reported));
             let mut version_cache = self.version_cache.lock();
             version_cache.versions = reported.or(version_cache.versions);
-            version_cache.asked_at = Some(Instant::now());
+            version_cache.checked_at = Some(Instant::now());
         }
         self.known_versions()
     }
 }
 
-fn broken(error: &dyn std::error::Error) -> HttpError {
+fn engine_error(error: &dyn std::error::Error) -> HttpError {
     let text = format!("the Docker Engine on this machine is not responding: {error}");
     HttpError::new(StatusCode::BAD_GATEWAY, text)
 }
@@ -114,9 +116,9 @@ async fn connect<B>(engine: &Path) -> Result<http1::SendRequest<B>, HttpError>
 where
     B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
 {
-    let stream = UnixStream::connect(engine).await.map_err(|error| broken(&error))?;
+    let stream = UnixStream::connect(engine).await.map_err(|error| engine_error(&error))?;
     let (sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
+        http1::handshake(TokioIo::new(stream)).await.map_err(|error| engine_error(&error))?;
     // The task exits once the sender and the response are dropped.
     drop(tokio::spawn(connection.with_upgrades()));
     Ok(sender)

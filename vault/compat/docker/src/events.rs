@@ -21,7 +21,7 @@ use crate::{Backend, time};
 /// The object types that the swarm emits events for. Each type is also the name of a filter.
 const KINDS: &[&str] = &["secret", "config", "node", "service"];
 /// The object types that the engine emits events for.
-const KINDS_OF_ENGINE: &[&str] = &["container", "image", "volume", "network", "plugin", "daemon"];
+const ENGINE_KINDS: &[&str] = &["container", "image", "volume", "network", "plugin", "daemon"];
 /// The maximum size of an engine event, including all of its container's labels.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
@@ -35,15 +35,17 @@ pub(crate) async fn follow(
     query: &Query,
     request: Request<Incoming>,
 ) -> HttpResult {
-    let filter_names = [&["type", "event", "scope", "label"], KINDS, KINDS_OF_ENGINE].concat();
-    let filters = query.wanted(&filter_names)?;
-    let lines = if !asks_for(&filters, "local", KINDS_OF_ENGINE, KINDS) {
-        of_swarm(backend, query, filters).await?
-    } else if !asks_for(&filters, "swarm", KINDS, KINDS_OF_ENGINE) {
-        of_engine(backend, request).await?
+    let filter_names = [&["type", "event", "scope", "label"], KINDS, ENGINE_KINDS].concat();
+    let filters = query.parse_filters(&filter_names)?;
+    let lines = if !can_match(&filters, "local", ENGINE_KINDS, KINDS) {
+        swarm_events(backend, query, filters).await?
+    } else if !can_match(&filters, "swarm", KINDS, ENGINE_KINDS) {
+        engine_events(backend, request).await?
     } else {
-        match (of_swarm(backend, query, filters).await, of_engine(backend, request).await) {
-            (Ok(swarm), Ok(engine)) if query.text("until").is_empty() => until_one_ends(swarm, engine),
+        match (swarm_events(backend, query, filters).await, engine_events(backend, request).await) {
+            (Ok(swarm), Ok(engine)) if query.text("until").is_empty() => {
+                until_one_ends(swarm, engine)
+            }
             (Ok(swarm), Ok(engine)) => Box::pin(swarm.merge(engine)),
             (Ok(lines), Err(_)) | (Err(_), Ok(lines)) => lines,
             (Err(error), Err(_)) => return Err(error),
@@ -54,7 +56,7 @@ pub(crate) async fn follow(
 }
 
 /// Returns whether the filters can match an event with this scope and one of these types.
-fn asks_for(filters: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
+fn can_match(filters: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
     filters.admits("scope", |requested| requested == scope)
         && filters.admits("type", |kind| kinds.contains(&kind))
         && other_kinds.iter().all(|kind| filters.admits(kind, |_| false))
@@ -67,7 +69,7 @@ fn until_one_ends(first: Lines, second: Lines) -> Lines {
     Box::pin(with_end(first).merge(with_end(second)).map_while(|lines| lines))
 }
 
-async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Lines, HttpError> {
+async fn engine_events(backend: &Backend, request: Request<Incoming>) -> Result<Lines, HttpError> {
     let engine = backend.engine.as_ref().ok_or_else(HttpError::no_engine)?;
     let (head, body) = engine.forward(request).await?.into_parts();
     if head.status != StatusCode::OK {
@@ -96,7 +98,11 @@ fn take_local(buffer: &mut Vec<u8>) -> Vec<u8> {
     lines.split_inclusive(|byte| *byte == b'\n').filter(is_local).flatten().copied().collect()
 }
 
-async fn of_swarm(backend: &Backend, query: &Query, filters: Pairs) -> Result<Lines, HttpError> {
+async fn swarm_events(
+    backend: &Backend,
+    query: &Query,
+    filters: Pairs,
+) -> Result<Lines, HttpError> {
     let since = time::parse(query.text("since"))?;
     let until = time::parse(query.text("until"))?;
     // With `since`, replay the past events that are still retained.
@@ -105,7 +111,9 @@ async fn of_swarm(backend: &Backend, query: &Query, filters: Pairs) -> Result<Li
     let events = rpc(calls::events(&backend.calls).watch(request)).await?;
     let is_match = move |event: &v1::Event| {
         let matches_object = |kind: &str| {
-            filters.admits(kind, |reference| event.kind == kind && (reference == event.id || reference == event.name))
+            filters.admits(kind, |reference| {
+                event.kind == kind && (reference == event.id || reference == event.name)
+            })
         };
         KINDS.contains(&event.kind.as_str())
             && since.is_none_or(|since| event.at >= since)
@@ -115,7 +123,7 @@ async fn of_swarm(backend: &Backend, query: &Query, filters: Pairs) -> Result<Li
             && filters.admits("scope", |scope| scope == "swarm")
             && KINDS.iter().all(|kind| matches_object(kind))
             && filters.admits_labels("label", &attributes(event))
-            && KINDS_OF_ENGINE.iter().all(|kind| filters.admits(kind, |_| false))
+            && ENGINE_KINDS.iter().all(|kind| filters.admits(kind, |_| false))
     };
     let lines = events.filter_map(move |event| match event {
         Ok(event) if is_match(&event) => Some(Ok(line(&event).into_bytes())),
@@ -158,8 +166,8 @@ mod tests {
             ("scope", "local", (false, true)),
         ] {
             let filters = Pairs::of(vec![(key.to_owned(), value.to_owned())], &[key]).unwrap();
-            let swarm = asks_for(&filters, "swarm", KINDS, KINDS_OF_ENGINE);
-            let engine = asks_for(&filters, "local", KINDS_OF_ENGINE, KINDS);
+            let swarm = can_match(&filters, "swarm", KINDS, ENGINE_KINDS);
+            let engine = can_match(&filters, "local", ENGINE_KINDS, KINDS);
             assert_eq!((swarm, engine), expected, "{key}={value}");
         }
     }

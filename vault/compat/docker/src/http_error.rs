@@ -67,12 +67,13 @@ impl From<RequestJsonError> for HttpError {
 
 impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
-        let node_state = status.metadata().get(NODE_STATE_KEY).and_then(|value| value.to_str().ok());
+        let node_state =
+            status.metadata().get(NODE_STATE_KEY).and_then(|value| value.to_str().ok());
         let text = match node_state {
             Some("none") => NO_CLUSTER,
             Some("locked") => LOCKED,
             Some(_) => status.message(),
-            None => return Self::of_manager(&status),
+            None => return Self::from_manager_status(&status),
         };
         Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
     }
@@ -80,7 +81,7 @@ impl From<Status> for HttpError {
 
 impl HttpError {
     /// Formats a manager's error as Docker does, because scripts match on the text.
-    fn of_manager(status: &Status) -> Self {
+    fn from_manager_status(status: &Status) -> Self {
         let (name, code) = match status.code() {
             // Swarm has no specific code for this error.
             Code::Unavailable if status.message().starts_with(NO_LEADER) => {

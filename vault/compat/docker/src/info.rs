@@ -49,7 +49,7 @@ pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
 async fn versions(backend: &Backend) -> Versions {
     match &backend.engine {
         Some(engine) => engine.versions().await,
-        None => Versions::OWN,
+        None => Versions::SUPPORTED,
     }
 }
 
@@ -103,11 +103,11 @@ pub(crate) async fn info(backend: &Backend) -> HttpResult {
         }),
         None => default_info(),
     };
-    info["Swarm"] = of_swarm(backend).await;
+    info["Swarm"] = swarm_info(backend).await;
     ok(&info)
 }
 
-async fn of_swarm(backend: &Backend) -> Value {
+async fn swarm_info(backend: &Backend) -> Value {
     let status = swarm::status(backend).await;
     let (state, is_manager) = node_state(status.as_ref());
     let status = status.unwrap_or_default();
@@ -128,7 +128,8 @@ async fn of_swarm(backend: &Backend) -> Value {
     let local = status.managers.iter().find(|manager| manager.node_id == status.node_id);
     let host = local.and_then(|local| local.addr.rsplit_once(':')).map_or("", |(host, _)| host);
     info["NodeAddr"] = host.into();
-    let to_json = |manager: &v1::ManagerState| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
+    let to_json =
+        |manager: &v1::ManagerState| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
     info["RemoteManagers"] = status.managers.iter().map(to_json).collect();
     // Both calls need a quorum. If there is none, still report what this node knows locally.
     match (nodes::all(backend).await, swarm::cluster(backend).await) {

@@ -34,7 +34,7 @@ struct LogOptions {
     nodes: BTreeMap<String, String>,
 }
 
-pub(crate) async fn of_service(
+pub(crate) async fn service_logs(
     backend: &Backend,
     reference: &str,
     query: &Query,
@@ -44,7 +44,7 @@ pub(crate) async fn of_service(
     follow(backend, service.id, service.spec.task.has_tty(), None, query, version).await
 }
 
-pub(crate) async fn of_task(
+pub(crate) async fn task_logs(
     backend: &Backend,
     reference: &str,
     query: &Query,

@@ -54,11 +54,13 @@ pub(crate) async fn handle(
         ("GET", [] | [""]) => list(backend, query, request).await,
         ("POST", ["create"]) => {
             let (head, body) = request.into_parts();
-            let bytes = body::all(body).await?;
+            let bytes = body::read_all(body).await?;
             let value = body::json(&head, &bytes)?;
             let fields = JsonObject::of(&value)?;
             let is_in_stack = fields.labels("Labels")?.contains_key(STACK);
-            if is_in_stack || fields.text("Driver")? == "overlay" || fields.text("Scope")? == "swarm"
+            if is_in_stack
+                || fields.text("Driver")? == "overlay"
+                || fields.text("Scope")? == "swarm"
             {
                 return create(backend, fields, is_in_stack).await;
             }
@@ -75,7 +77,7 @@ pub(crate) async fn handle(
         }
         ("GET" | "DELETE", [id]) => {
             let name = id.strip_prefix(STACK_ID_PREFIX).unwrap_or(id);
-            match all_beside_engine(backend).await?.remove(name) {
+            match list_best_effort(backend).await?.remove(name) {
                 Some(network) if method == "GET" => ok(&to_json(name, name, &network)),
                 Some(network) => remove(backend, name, network).await,
                 None => forward(backend, &format!("network {id} not found"), request).await,
@@ -100,7 +102,7 @@ where
 
 /// Lists the swarm networks. If there is an engine, errors are ignored, so that the engine's own
 /// networks stay usable while the swarm is unavailable.
-async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
+async fn list_best_effort(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     match all(backend).await {
         Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),
         result => result,
@@ -129,7 +131,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
             ..Default::default()
         };
         let page = rpc(calls::configs(&backend.calls).list(request)).await?;
-        for v1::Value { id, spec, .. } in page.values {
+        for v1::Secret { id, spec, .. } in page.values {
             let v1::SecretSpec { name, mut labels, .. } = spec.unwrap_or_default();
             let Some(name) = name.strip_suffix(CONFIG_SUFFIX) else { continue };
             labels.remove(NETWORK_LABEL);
@@ -224,13 +226,16 @@ fn matches_filters(filters: &Pairs, name: &str, network: &Network) -> bool {
 }
 
 async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> HttpResult {
-    let filters = query.wanted(FILTERS)?;
+    let filters = query.parse_filters(FILTERS)?;
     let is_for_stack = query.text("filters").contains(STACK);
-    let networks = if is_for_stack { all(backend).await? } else { all_beside_engine(backend).await? };
+    let networks =
+        if is_for_stack { all(backend).await? } else { list_best_effort(backend).await? };
     let prefix = if is_for_stack { STACK_ID_PREFIX } else { "" };
-    let matching = networks.iter().filter(|(name, network)| matches_filters(&filters, name, network));
-    let mut items: Vec<_> =
-        matching.map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network)).collect();
+    let matching =
+        networks.iter().filter(|(name, network)| matches_filters(&filters, name, network));
+    let mut items: Vec<_> = matching
+        .map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network))
+        .collect();
     if let Some(engine) = backend.engine.as_ref().filter(|_| !is_for_stack) {
         if items.is_empty() {
             return engine.forward(request).await;
@@ -239,7 +244,9 @@ async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> H
         let engine_networks = engine.get_json(path).await?;
         // Skip the bridges that back swarm networks, which are already listed.
         let is_engine_only = |network: &&Value| !network["Labels"][NETWORK_LABEL].is_string();
-        items.extend(engine_networks.as_array().into_iter().flatten().filter(is_engine_only).cloned());
+        items.extend(
+            engine_networks.as_array().into_iter().flatten().filter(is_engine_only).cloned(),
+        );
     }
     ok(&items.into())
 }

@@ -38,7 +38,7 @@ async fn find(backend: &Backend, reference: &str) -> Result<v1::Node, HttpError>
 }
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
-    let filters = query.wanted(FILTERS)?;
+    let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("role", &["manager", "worker"])?;
     query.require_one_of("membership", &["accepted", "pending"])?;
     let trust = root_certificate::trust(backend).await?;

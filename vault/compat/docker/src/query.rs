@@ -88,7 +88,7 @@ impl Query {
 
     /// Parses the filters for an endpoint whose results are filtered in this crate. Rejects filter
     /// names that are not in `allowed`.
-    pub(crate) fn wanted(&self, allowed: &[&str]) -> Result<Pairs, HttpError> {
+    pub(crate) fn parse_filters(&self, allowed: &[&str]) -> Result<Pairs, HttpError> {
         let filters = Pairs::of(self.filters()?, allowed);
         filters.map_err(|name| HttpError::bad(format!("invalid filter '{name}'")))
     }

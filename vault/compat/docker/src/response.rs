@@ -40,17 +40,15 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Charges a response to the caller's memory quota until the client has read nearly all of it.
 /// Streams are exempt, because they are generated on demand.
-pub(crate) fn reserved(backend: &Backend, response: Response<Body>) -> HttpResult {
+pub(crate) fn charge_quota(backend: &Backend, response: Response<Body>) -> HttpResult {
     let Some(bytes) = response.body().size_hint().exact() else { return Ok(response) };
     let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-    let permit =
-        Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many())?;
-    Ok(holding(response, permit))
+    let permit = Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many())?;
+    Ok(with_permit(response, permit))
 }
 
-fn holding(response: Response<Body>, permit: OwnedSemaphorePermit) -> Response<Body> {
-    response
-        .map(|body| ChunkedBody { body, rest: Bytes::new(), _reserved: permit }.boxed_unsync())
+fn with_permit(response: Response<Body>, permit: OwnedSemaphorePermit) -> Response<Body> {
+    response.map(|body| ChunkedBody { body, rest: Bytes::new(), _reserved: permit }.boxed_unsync())
 }
 
 /// The memory reserved for one list request, in KiB. It covers a page, its JSON, and data kept from
@@ -66,7 +64,7 @@ pub(crate) async fn list_within_quota(
     list: impl Future<Output = HttpResult>,
 ) -> HttpResult {
     let (response, permit) = with_list_quota(backend, list).await?;
-    Ok(holding(response, permit))
+    Ok(with_permit(response, permit))
 }
 
 /// Runs `work` after reserving one list's worth of the caller's quota.
@@ -179,7 +177,7 @@ pub(crate) fn done(status: StatusCode) -> HttpResult {
     Ok(response)
 }
 
-pub(crate) fn refused(error: &HttpError) -> Response<Body> {
+pub(crate) fn error_response(error: &HttpError) -> Response<Body> {
     json_of(error.status, &json!({ "message": error.message }))
 }
 

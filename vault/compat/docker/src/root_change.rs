@@ -117,8 +117,7 @@ mod tests {
             ("root", "key", None, Some(0)),
             ("root", "", None, Some(1)),
         ] {
-            let body =
-                json!({ "ExternalCAs": external_cas, "SigningCACert": certificate, "SigningCAKey": key });
+            let body = json!({ "ExternalCAs": external_cas, "SigningCACert": certificate, "SigningCAKey": key });
             let settings = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
             let change = RootChange::of(JsonObject::of(&body).unwrap(), &settings, &root).unwrap();
             let external_count = change.map(|change| match change {

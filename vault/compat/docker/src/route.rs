@@ -40,13 +40,14 @@ pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Bod
     if request.uri().path().starts_with("/v1/") {
         return (backend.vault)(request).await.map(|body| body.map_err(Into::into).boxed_unsync());
     }
-    let response =
-        dispatch(backend, request).await.and_then(|response| response::reserved(backend, response));
-    let mut response = response.unwrap_or_else(|error| response::refused(&error));
+    let response = dispatch(backend, request)
+        .await
+        .and_then(|response| response::charge_quota(backend, response));
+    let mut response = response.unwrap_or_else(|error| response::error_response(&error));
     let engine = backend.engine.as_ref();
     response::add_server_headers(
         &mut response,
-        engine.map_or(Versions::OWN, |engine| engine.known_versions()),
+        engine.map_or(Versions::SUPPORTED, |engine| engine.known_versions()),
     );
     response
 }
@@ -54,8 +55,8 @@ pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Bod
 /// Splits a version prefix such as `v1.41` off a path. Defaults to the newest version.
 fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), HttpError> {
     let version = segments.first().and_then(|first| first.strip_prefix("v1.")?.parse().ok());
-    let Some(version) = version else { return Ok((Versions::OWN.newest, segments)) };
-    Versions::OWN.require(version)?;
+    let Some(version) = version else { return Ok((Versions::SUPPORTED.newest, segments)) };
+    Versions::SUPPORTED.require(version)?;
     Ok((version, segments.get(1..).unwrap_or_default()))
 }
 
@@ -104,16 +105,25 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
         };
     }
     let (head, body) = request.into_parts();
-    let body =
-        if method == "POST" { body::json(&head, &body::all(body).await?)? } else { Value::Null };
+    let body = if method == "POST" {
+        body::json(&head, &body::read_all(body).await?)?
+    } else {
+        Value::Null
+    };
     let registry_auth = credentials::from_headers(&head.headers)?;
     let task_backend = backend.clone();
     let (sender, receiver) = oneshot::channel();
     (backend.protect)(Box::pin(async move {
         let _permit = permit;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let handler =
-            route_write(&task_backend, (method.as_str(), &names), &query, &body, registry_auth, version);
+        let handler = route_write(
+            &task_backend,
+            (method.as_str(), &names),
+            &query,
+            &body,
+            registry_auth,
+            version,
+        );
         // The client may have disconnected.
         sender.send(handler.await).ok();
     }))
@@ -137,10 +147,10 @@ async fn route_read(backend: &Backend, path: &[&str], query: &Query, version: u3
         ["nodes", node] => nodes::inspect(backend, node).await,
         ["services"] => services::list(backend, query).await,
         ["services", service] => services::inspect(backend, service).await,
-        ["services", service, "logs"] => logs::of_service(backend, service, query, version).await,
+        ["services", service, "logs"] => logs::service_logs(backend, service, query, version).await,
         ["tasks"] => tasks::list(backend, query).await,
         ["tasks", task] => tasks::inspect(backend, task).await,
-        ["tasks", task, "logs"] => logs::of_task(backend, task, query, version).await,
+        ["tasks", task, "logs"] => logs::task_logs(backend, task, query, version).await,
         ["secrets"] => secrets::list(backend, Class::Secret, query).await,
         ["secrets", secret] => secrets::inspect(backend, Class::Secret, secret).await,
         ["configs"] => secrets::list(backend, Class::Config, query).await,
@@ -201,6 +211,11 @@ mod tests {
             split_version("v1.99/secrets").unwrap_err().message,
             "client version 1.99 is too new. Maximum supported API version is 1.51"
         );
-        assert!(split_version("v1.10/x").unwrap_err().message.starts_with("client version 1.10 is too old."));
+        assert!(
+            split_version("v1.10/x")
+                .unwrap_err()
+                .message
+                .starts_with("client version 1.10 is too old.")
+        );
     }
 }

@@ -79,11 +79,7 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
     // Docker validates filters before calling a manager, so that error has no gRPC prefix.
     let first = page(backend, class, &filters, String::new()).await;
     let (first, next) = first.map_err(|error| {
-        if error.message.contains("invalid filter") {
-            error.without_rpc_prefix()
-        } else {
-            error
-        }
+        if error.message.contains("invalid filter") { error.without_rpc_prefix() } else { error }
     })?;
     let backend = backend.clone();
     let rest = stream::try_unfold(next, move |next| {
@@ -97,7 +93,7 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
     response::list(stream::once(future::ready(Ok(first))).chain(rest))
 }
 
-async fn find(backend: &Backend, class: Class, reference: &str) -> Result<v1::Value, HttpError> {
+async fn find(backend: &Backend, class: Class, reference: &str) -> Result<v1::Secret, HttpError> {
     let request = v1::InspectSecretRequest { reference: reference.to_owned() };
     let response = ask!(backend, class, inspect, request).map_err(HttpError::without_rpc_prefix)?;
     Ok(response.value.unwrap_or_default())
@@ -110,7 +106,7 @@ pub(crate) async fn inspect(backend: &Backend, class: Class, reference: &str) ->
     Ok(response::plain(StatusCode::OK, "application/json", response::full_body(text)))
 }
 
-fn write(text: &mut Vec<u8>, class: Class, value: &v1::Value) {
+fn write(text: &mut Vec<u8>, class: Class, value: &v1::Secret) {
     // Writing to memory cannot fail.
     serde_json::to_writer(text, &objects::value(value, class == Class::Config)).ok();
 }
@@ -192,7 +188,10 @@ pub(crate) async fn update(
 }
 
 /// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
-fn require_same_drivers(requested: &v1::SecretSpec, existing: &v1::SecretSpec) -> Result<(), HttpError> {
+fn require_same_drivers(
+    requested: &v1::SecretSpec,
+    existing: &v1::SecretSpec,
+) -> Result<(), HttpError> {
     for (name, requested, existing) in [
         ("Driver", &requested.driver, &existing.driver),
         ("Templating", &requested.template_driver, &existing.template_driver),
@@ -224,14 +223,14 @@ mod tests {
             driver: "testsec".to_owned(),
             ..v1::SecretSpec::default()
         };
-        let value = v1::Value {
+        let value = v1::Secret {
             id: "6hjk9oafr86gaf6gk1okad813".to_owned(),
             version_index: 11,
             created_at: 1_000_000_000,
             updated_at: 1_500_000_000,
             spec: Some(spec),
             data: b"never".to_vec(),
-            ..v1::Value::default()
+            ..v1::Secret::default()
         };
         let text = |class| {
             let mut text = Vec::new();

@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use coffer_core::service::{Word, random_service_name};
+use coffer_core::service::{Keyword, random_service_name};
 use coffer_proto::v1;
 use coffer_service_spec::Service;
 use coffer_service_spec::docker::{self, ParsedSpec};
@@ -36,10 +36,10 @@ pub(crate) async fn all(
             let Some(after) = next else { return Ok::<_, HttpError>(None) };
             let page = page(&backend, after).await?;
             let next = Some(page.next).filter(|next| !next.is_empty());
-            Ok(Some((stream::iter(page.services).map(known), next)))
+            Ok(Some((stream::iter(page.services).map(decode_service), next)))
         }
     });
-    Ok(stream::iter(first.services).map(known).chain(rest.try_flatten()).boxed())
+    Ok(stream::iter(first.services).map(decode_service).chain(rest.try_flatten()).boxed())
 }
 
 async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesResponse, HttpError> {
@@ -49,18 +49,18 @@ async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesRespon
 
 /// Decodes a service message. The manager runs in this process, so the message never comes from a
 /// different version of Coffer.
-fn known(service: v1::Service) -> Result<Service, HttpError> {
+fn decode_service(service: v1::Service) -> Result<Service, HttpError> {
     service.try_into().map_err(|error: MessageError| HttpError::bad(error.to_string()))
 }
 
 pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, HttpError> {
     let request = v1::InspectServiceRequest { reference: reference.to_owned() };
     let response = rpc(calls::services(&backend.calls).inspect_service(request)).await;
-    known(response.map_err(HttpError::without_rpc_prefix)?.service.unwrap_or_default())
+    decode_service(response.map_err(HttpError::without_rpc_prefix)?.service.unwrap_or_default())
 }
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
-    let filters = query.wanted(FILTERS)?;
+    let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let is_match = move |service: &Service| {
         let spec = &service.spec;
@@ -73,7 +73,8 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let with_tasks = query.flag("status");
     let services = all(backend).await?.try_filter(move |service| ready(is_match(service)));
     response::list(
-        services.map_ok(move |service| docker::service(&service, with_tasks).to_string().into_bytes()),
+        services
+            .map_ok(move |service| docker::service(&service, with_tasks).to_string().into_bytes()),
     )
 }
 

@@ -328,7 +328,10 @@ fn changes(
         (query.flag("rotateManagerToken"), Change::Token(v1::NodeRole::Manager)),
         (rotates_key, Change::UnlockKey),
     ];
-    Ok(candidates.into_iter().filter_map(|(is_requested, change)| is_requested.then_some(change)).collect())
+    Ok(candidates
+        .into_iter()
+        .filter_map(|(is_requested, change)| is_requested.then_some(change))
+        .collect())
 }
 
 #[cfg(test)]

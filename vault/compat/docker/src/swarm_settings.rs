@@ -86,15 +86,21 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
 
 /// Returns only the settings that differ from the current ones, since clients send back the entire
 /// spec.
-pub(crate) fn changed(requested: v1::SwarmSettings, current: &v1::SwarmSettings) -> v1::SwarmSettings {
-    fn other<T: PartialEq>(requested: Option<T>, current: Option<&T>) -> Option<T> {
+pub(crate) fn changed(
+    requested: v1::SwarmSettings,
+    current: &v1::SwarmSettings,
+) -> v1::SwarmSettings {
+    fn if_changed<T: PartialEq>(requested: Option<T>, current: Option<&T>) -> Option<T> {
         requested.filter(|requested| Some(requested) != current)
     }
     v1::SwarmSettings {
-        task_history_limit: other(requested.task_history_limit, current.task_history_limit.as_ref()),
-        cert_expiry_secs: other(requested.cert_expiry_secs, current.cert_expiry_secs.as_ref()),
-        labels: other(requested.labels, current.labels.as_ref()),
-        force_rotate: other(requested.force_rotate, current.force_rotate.as_ref()),
+        task_history_limit: if_changed(
+            requested.task_history_limit,
+            current.task_history_limit.as_ref(),
+        ),
+        cert_expiry_secs: if_changed(requested.cert_expiry_secs, current.cert_expiry_secs.as_ref()),
+        labels: if_changed(requested.labels, current.labels.as_ref()),
+        force_rotate: if_changed(requested.force_rotate, current.force_rotate.as_ref()),
         keep_deleted_secs: None,
         api: None,
     }

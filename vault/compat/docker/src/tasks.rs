@@ -57,7 +57,8 @@ async fn all(
     while let Some(service) = services.try_next().await? {
         tasks.extend(placeholder_tasks(&service, &tasks));
         let Service { id, spec, job, .. } = service;
-        let names: Vec<_> = spec.task.networks().iter().map(|attachment| attachment.network.clone()).collect();
+        let names: Vec<_> =
+            spec.task.networks().iter().map(|attachment| attachment.network.clone()).collect();
         networks.extend((!names.is_empty()).then(|| (id.clone(), names)));
         bytes = bytes.saturating_add(spec.memory_bytes());
         let summary = ServiceSummary {
@@ -83,7 +84,7 @@ const SLOT_DIGITS: usize = 7;
 /// tasks without a node, and clients read the reason from them.
 fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     let spec = &service.spec;
-    if service.obstacle.is_empty() || spec.is_global() {
+    if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
     }
     let is_live = |task: &&v1::Task| {
@@ -92,10 +93,12 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
             && task.desired_state() <= v1::TaskState::Complete
             && is_current_run
     };
-    let mut used_slots: BTreeSet<u64> = tasks.iter().filter(is_live).map(|task| task.slot).collect();
+    let mut used_slots: BTreeSet<u64> =
+        tasks.iter().filter(is_live).map(|task| task.slot).collect();
     // A slot needs no new task if its latest task has finished and will not be restarted.
     let newest: BTreeMap<u64, &v1::Task> = {
-        let mut service_tasks: Vec<_> = tasks.iter().filter(|task| task.service_id == service.id).collect();
+        let mut service_tasks: Vec<_> =
+            tasks.iter().filter(|task| task.service_id == service.id).collect();
         service_tasks.sort_by_key(|task| task.created_at);
         service_tasks.into_iter().map(|task| (task.slot, task)).collect()
     };
@@ -105,8 +108,9 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     };
     used_slots.extend(newest.values().filter(is_done).map(|task| task.slot));
     let desired = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
-    let missing =
-        (1..).filter(|slot| !used_slots.contains(slot)).take(desired.saturating_sub(used_slots.len()));
+    let missing = (1..)
+        .filter(|slot| !used_slots.contains(slot))
+        .take(desired.saturating_sub(used_slots.len()));
     let placeholder = |slot| {
         let tail: String = service.id.chars().rev().skip(SLOT_DIGITS).collect();
         v1::Task {
@@ -118,7 +122,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
             desired_state: v1::TaskState::Running.into(),
             status_at: service.updated_at,
             created_at: service.updated_at,
-            error: service.obstacle.clone(),
+            error: service.blocker.clone(),
             ..v1::Task::default()
         }
     };
@@ -223,7 +227,7 @@ impl TaskFormatter {
 }
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
-    let filters = query.wanted(FILTERS)?;
+    let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
     let (mut tasks, services) = all(backend, &filters).await?;
     let v1::ListNodesResponse { self_id, nodes, .. } = nodes::all(backend).await?;
@@ -231,8 +235,8 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     // A client that is waiting for such a stack to stop is therefore sent every stopping task that
     // has no service. Waiting for too many tasks is safer than, for example, starting a second copy
     // of a database.
-    let is_stack_gone =
-        query.text("filters").contains(STACK) && !services.values().any(|service| service.has_labels);
+    let is_stack_gone = query.text("filters").contains(STACK)
+        && !services.values().any(|service| service.has_labels);
     let has_labels = |task: &v1::Task| {
         let matches_unlabeled = || filters.admits_labels("label", &BTreeMap::new());
         services.get(&task.service_id).map_or_else(matches_unlabeled, |service| service.has_labels)
@@ -255,7 +259,9 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
         };
         filters.admits("id", |id| task.id.starts_with(id))
             && filters.admits("name", |prefix| name.starts_with(prefix))
-            && filters.admits("service", |reference| reference == task.service_id || reference == task.service_name)
+            && filters.admits("service", |reference| {
+                reference == task.service_id || reference == task.service_name
+            })
             && filters.admits("node", is_node)
             && filters.admits("desired-state", |requested| match requested {
                 // Clients expect a finished task to have the desired state `shutdown`.
@@ -291,7 +297,7 @@ async fn find(
     backend: &Backend,
     reference: &str,
 ) -> Result<(v1::Task, ServiceSummaries), HttpError> {
-    let (tasks, services) = all(backend, &Query::default().wanted(FILTERS)?).await?;
+    let (tasks, services) = all(backend, &Query::default().parse_filters(FILTERS)?).await?;
     let mut matches = tasks.into_iter().filter(|task| task.id.starts_with(reference));
     let not_found =
         || HttpError::new(hyper::StatusCode::NOT_FOUND, format!("task {reference} not found"));
@@ -330,7 +336,7 @@ mod tests {
             update: None,
             running_tasks: 0,
             desired_tasks: 3,
-            obstacle: "no suitable node (1 node not available for new tasks)".to_owned(),
+            blocker: "no suitable node (1 node not available for new tasks)".to_owned(),
             job: None,
         };
         let task = |slot, desired: v1::TaskState| v1::Task {
@@ -343,16 +349,19 @@ mod tests {
         let placeholders = placeholder_tasks(&service, &tasks);
         let ids: Vec<_> = placeholders.iter().map(|task| (task.slot, task.id.as_str())).collect();
         assert_eq!(ids, [(1, "0000001rqponmlkjihgfedcba"), (3, "0000003rqponmlkjihgfedcba")]);
-        assert!(placeholders.iter().all(|task| task.error == service.obstacle));
+        assert!(placeholders.iter().all(|task| task.error == service.blocker));
         let mut no_restart = service.clone();
         no_restart.spec.restart.condition = RestartCondition::Never;
         let mut finished_tasks = tasks.clone();
         finished_tasks[1].state = v1::TaskState::Complete.into();
         assert_eq!(
-            placeholder_tasks(&no_restart, &finished_tasks).iter().map(|task| task.slot).collect::<Vec<_>>(),
+            placeholder_tasks(&no_restart, &finished_tasks)
+                .iter()
+                .map(|task| task.slot)
+                .collect::<Vec<_>>(),
             [3]
         );
-        let schedulable = Service { obstacle: String::new(), ..service };
+        let schedulable = Service { blocker: String::new(), ..service };
         assert!(placeholder_tasks(&schedulable, &tasks).is_empty());
     }
 }

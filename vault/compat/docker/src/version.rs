@@ -14,13 +14,13 @@ pub(crate) struct Versions {
 
 impl Versions {
     /// The versions that this server supports. Newer clients fall back to the newest of them.
-    pub(crate) const OWN: Self = Self { oldest: 24, newest: 51 };
+    pub(crate) const SUPPORTED: Self = Self { oldest: 24, newest: 51 };
 
     /// Returns the versions that both this server and the engine support, given the engine's
     /// `/version` response. Returns `None` if the response has no valid version.
     pub(crate) fn shared(engine: &Value) -> Option<Self> {
         let number = |name: &str| engine[name].as_str()?.strip_prefix("1.")?.parse::<u32>().ok();
-        let Self { oldest, newest } = Self::OWN;
+        let Self { oldest, newest } = Self::SUPPORTED;
         let newest = number("ApiVersion")?.clamp(oldest, newest);
         let oldest = number("MinAPIVersion").unwrap_or(oldest).clamp(oldest, newest);
         Some(Self { oldest, newest })

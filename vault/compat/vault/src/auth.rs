@@ -157,8 +157,13 @@ async fn revoke(request: ApiRequest, token: Option<String>) -> Result<Response, 
 }
 
 /// Returns Vault's warning for a lifetime that is shorter than requested.
-fn cap_warning(requested_secs: u64, session: &v1::BearerSession, elapsed: Duration) -> Option<String> {
-    let requested_secs = if requested_secs == 0 { session.initial_ttl_secs } else { requested_secs };
+fn cap_warning(
+    requested_secs: u64,
+    session: &v1::BearerSession,
+    elapsed: Duration,
+) -> Option<String> {
+    let requested_secs =
+        if requested_secs == 0 { session.initial_ttl_secs } else { requested_secs };
     // Part of the lifetime may have passed during a slow call.
     (session.ttl_secs.saturating_add(elapsed.as_secs()) < requested_secs).then(|| {
         let [requested, granted] = [requested_secs, session.ttl_secs].map(times::duration);

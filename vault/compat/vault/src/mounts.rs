@@ -61,8 +61,13 @@ pub(crate) async fn inspect(channel: Channel, name: &str) -> Result<v1::KvMount,
 /// Returns the mounts that the caller may see, by path.
 pub(crate) async fn list(request: ApiRequest) -> Result<BTreeMap<String, Mount>, Failure> {
     request.require(Operation::Read)?;
-    let response = MountsClient::new(request.channel).list(v1::ListMountsRequest {}).await?.into_inner();
-    Ok(response.mounts.into_iter().map(|mount| (format!("{}/", mount.name), Mount::kv(mount))).collect())
+    let response =
+        MountsClient::new(request.channel).list(v1::ListMountsRequest {}).await?.into_inner();
+    Ok(response
+        .mounts
+        .into_iter()
+        .map(|mount| (format!("{}/", mount.name), Mount::kv(mount)))
+        .collect())
 }
 
 /// Serves `sys/internal/ui/mounts`.

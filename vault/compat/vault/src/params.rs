@@ -56,7 +56,8 @@ impl Params {
             let mut next_part = || unescape(parts.next().unwrap_or_default()).ok_or_else(invalid);
             values.entry(next_part()?).or_default().push(next_part()?);
         }
-        let join_values = |(name, texts): (_, Vec<_>)| Some((name, to_raw_value(&texts.join(",")).ok()?));
+        let join_values =
+            |(name, texts): (_, Vec<_>)| Some((name, to_raw_value(&texts.join(",")).ok()?));
         let params: Option<_> = values.into_iter().map(join_values).collect();
         params.filter(|_| pairs.next().is_none()).map(Self).ok_or_else(invalid)
     }
@@ -197,6 +198,7 @@ impl<T: Param> Param for Vec<T> {
 }
 
 fn unescape(part: &[u8]) -> Option<String> {
-    let with_spaces: Vec<_> = part.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
+    let with_spaces: Vec<_> =
+        part.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
     String::from_utf8(percent_decode(&with_spaces).collect()).ok()
 }

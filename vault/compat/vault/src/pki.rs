@@ -131,8 +131,8 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         private_key: private_key.as_ref().map(|key| key.as_str()),
         private_key_type: order.key.as_ref().map(|(_, label)| *label),
     };
-    let has_no_subject =
-        key.is_some() && Summary::of_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
+    let has_no_subject = key.is_some()
+        && Summary::of_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
     let subject_warning = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));
     let envelope = Envelope::data(issued)
         .with_warning(order.warning)

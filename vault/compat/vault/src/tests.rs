@@ -42,7 +42,9 @@ fn both_token_headers_are_removed() {
         ("", "", Some("")),
     ] {
         let mut headers = HeaderMap::new();
-        for (name, value) in [(&vault_header, first), (&vault_header, first), (&authorization, second)] {
+        for (name, value) in
+            [(&vault_header, first), (&vault_header, first), (&authorization, second)]
+        {
             headers.append(name, HeaderValue::from_static(value));
         }
         assert_eq!(take_token(&mut headers).as_deref().map(String::as_str), expected, "{second}");

@@ -48,7 +48,7 @@ impl Policy {
         let remaining = self.requests.range((after.map_or(Unbounded, Excluded), Unbounded));
         remaining.map(|(_, request)| request).filter(move |request| {
             let is_visible = rights.identity().is_some_and(|caller| caller.id == request.requester)
-                || rights.may(Verb::See, Kind::Access, request.wanted.names.as_str());
+                || rights.may(Verb::See, Kind::Access, request.grant.names.as_str());
             is_visible && self.requester(request, now).is_some()
         })
     }
@@ -62,7 +62,10 @@ impl Policy {
     ) -> Vec<SubjectName> {
         let required = RequiredRight::to_grant(&requested.binding(now));
         let holders = self.holders(&required, now).map(|holder| holder.subject);
-        holders.filter(|name| !name.is_built_in() && *name != requested.subject).take(limit).collect()
+        holders
+            .filter(|name| !name.is_built_in() && *name != requested.subject)
+            .take(limit)
+            .collect()
     }
 
     /// Returns the policy that would result from approving a request now. If the requester already
@@ -80,17 +83,17 @@ impl Policy {
         Ok(next)
     }
 
-    pub(super) fn needs_of_request(
+    pub(super) fn rights_for_request(
         &self,
         change: &RequestChange,
         now: Timestamp,
     ) -> Vec<RequiredRight> {
         let RequestChange::Close(id, decision) = change else { return Vec::new() };
         let Some(request) = self.requests.get(id) else { return Vec::new() };
-        let binding = request.wanted.binding(now);
+        let binding = request.grant.binding(now);
         match decision.verdict {
-            Verdict::Approved => self.needs(&PolicyChange::Grant(binding), now),
-            Verdict::Denied => self.needs(&PolicyChange::Revoke(binding), now),
+            Verdict::Approved => self.required_rights(&PolicyChange::Grant(binding), now),
+            Verdict::Denied => self.required_rights(&PolicyChange::Revoke(binding), now),
             Verdict::Withdrawn => Vec::new(),
         }
     }
@@ -120,11 +123,12 @@ impl Policy {
             RequestChange::Close(id, decision) => (id, decision),
         };
         let mut visible = self.requests_for(rights, None, now);
-        let requested = &visible.find(|request| request.id == *id).ok_or_else(|| no_request(*id))?.wanted;
+        let requested =
+            &visible.find(|request| request.id == *id).ok_or_else(|| no_request(*id))?.grant;
         let subject = &requested.subject;
         let is_requester = caller == Some(&requested.subject);
         match decision.verdict {
-            _ if decision.by.as_ref() != caller => {
+            _ if decision.decided_by.as_ref() != caller => {
                 denied("you cannot decide on behalf of another identity")
             }
             // Reject approvers without an identity. The requester may also be root on a manager or
@@ -179,14 +183,16 @@ impl Policy {
             ));
         }
         // No requester can be at its limit while all requests together are below it.
-        let dropped_by = self.dropped_by(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
-        let expired = self.requests().filter(|request| request.until <= dropped_by).map(|request| request.id);
+        let dropped_by = self.expiry_cutoff(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
+        let expired =
+            self.requests().filter(|request| request.until <= dropped_by).map(|request| request.id);
         for id in expired.collect::<Vec<_>>() {
             self.requests.remove(&id);
         }
         // Closed requests also count toward the limit. Otherwise a caller could fill the audit log
         // by repeatedly opening and withdrawing requests.
-        let request_count = self.requests().filter(|request| request.requester == requester).count();
+        let request_count =
+            self.requests().filter(|request| request.requester == requester).count();
         if request_count >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
             return Err(RefusalKind::Full.because(format!(
                 "too many requests: the limit is {IDENTITY_REQUESTS_MAX} requests an hour per identity and {ACCESS_REQUESTS_MAX} in total. Wait, or ask an admin for a grant"
@@ -197,7 +203,7 @@ impl Policy {
         }
         let requested = requested.clone();
         let until = now.plus(ACCESS_REQUEST_NS);
-        self.put_request(AccessRequest { id, requester, wanted: requested, until, decision: None });
+        self.put_request(AccessRequest { id, requester, grant: requested, until, decision: None });
         Ok(())
     }
 
@@ -216,13 +222,13 @@ impl Policy {
             if !requester.is_active(now) {
                 return Err(AccessRefusal { kind: RefusalKind::Invalid, ..requester.inactive() });
             }
-            if self.could_grant(requester, &request.wanted, now) {
+            if self.could_grant(requester, &request.grant, now) {
                 return invalid(format!(
                     "cannot approve this request: {} can already grant this role without approval, and could log in as the approver",
                     requester.name
                 ));
             }
-            *self = self.with_approved(&request.wanted, now)?;
+            *self = self.with_approved(&request.grant, now)?;
         }
         self.put_request(AccessRequest { decision: Some(decision.clone()), ..request });
         Ok(())
@@ -235,16 +241,18 @@ impl Policy {
         let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
         let socket_rights = users.map(|user| self.rights_of_user(Some(user.clone()), now));
         // A session also has the groups that its identity provider reported.
-        let session_rights = identity.sessions.iter().map(|session| self.rights_of_key(&session.key, now));
-        let mut all_rights =
-            socket_rights.chain(session_rights).chain([self.rights_of_subject(&identity.name, now)]);
+        let session_rights =
+            identity.sessions.iter().map(|session| self.rights_of_key(&session.key, now));
+        let mut all_rights = socket_rights
+            .chain(session_rights)
+            .chain([self.rights_of_subject(&identity.name, now)]);
         all_rights.any(|rights| requested.is_within(&rights, now))
     }
 
     /// Returns the requesting identity, or `None` if the request has expired or the identity was
     /// removed.
     fn requester(&self, request: &AccessRequest, now: Timestamp) -> Option<&Identity> {
-        let identity = self.identity(request.wanted.subject.as_str())?;
+        let identity = self.identity(request.grant.subject.as_str())?;
         (identity.id == request.requester && now < request.until).then_some(identity)
     }
 
@@ -258,7 +266,7 @@ impl Policy {
     pub(crate) fn describe_request(&self, change: &RequestChange) -> (String, Note) {
         let requested = match change {
             RequestChange::Open(_, requested) => Some(requested),
-            RequestChange::Close(id, _) => self.requests.get(id).map(|request| &request.wanted),
+            RequestChange::Close(id, _) => self.requests.get(id).map(|request| &request.grant),
         };
         requested.map_or_else(
             || (change.to_string(), Note::NONE),

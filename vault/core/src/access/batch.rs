@@ -42,11 +42,11 @@ impl Policy {
     /// Returns the rights that a batch requires. Each change is evaluated against the policy that
     /// the earlier changes produce. For example, adding a group member requires the rights that the
     /// group has at that point in the batch.
-    pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
+    pub(super) fn rights_for_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
         let mut policy = self.clone();
         let mut required = Vec::new();
         for step in &batch.steps {
-            required.extend(policy.needs_in_batch(step, now));
+            required.extend(policy.rights_for_batch_step(step, now));
             // Stop at the first error, because it will cause the whole batch to be rejected.
             if policy.apply_in_batch(step, now).is_err() {
                 break;
@@ -55,9 +55,13 @@ impl Policy {
         required
     }
 
-    pub(crate) fn needs_in_batch(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
+    pub(crate) fn rights_for_batch_step(
+        &self,
+        step: &PolicyChange,
+        now: Timestamp,
+    ) -> Vec<RequiredRight> {
         if step.is_allowed_in_file() {
-            self.needs(step, now)
+            self.required_rights(step, now)
         } else {
             vec![RequiredRight::of_all(Verb::Write, Kind::Access)]
         }
@@ -88,13 +92,13 @@ impl Policy {
         if let PolicyChange::Identity(change) = step
             && is_new(self, &change.name)
         {
-            AccessRefusal::require_room(self.identities().len(), IDENTITIES_MAX, "identities")?;
+            AccessRefusal::require_capacity(self.identities().len(), IDENTITIES_MAX, "identities")?;
             self.put_identity(Identity::new(change.id, change.name.clone()));
         }
         if let PolicyChange::Group { name, .. } = step
             && is_new(self, name)
         {
-            AccessRefusal::require_room(self.groups().len(), GROUPS_MAX, "groups")?;
+            AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
         }
         *self = self.after(step, now)?;

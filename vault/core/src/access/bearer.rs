@@ -111,7 +111,7 @@ impl Session {
 
     /// Returns whether this is an access token that is being used without a login.
     pub fn is_access_token(&self) -> bool {
-        self.by == SessionOrigin::Token(TokenDigest(*self.key.bytes()))
+        self.origin == SessionOrigin::Token(TokenDigest(*self.key.bytes()))
     }
 }
 
@@ -127,7 +127,9 @@ impl Rights {
     pub fn require_same_policies(&self, requested: &[String]) -> Result<(), AccessRefusal> {
         let policies = self.policies();
         let has_identity = policies.last().is_some_and(|name| requested.contains(name));
-        if requested.is_empty() || has_identity && requested.iter().all(|name| policies.contains(name)) {
+        if requested.is_empty()
+            || has_identity && requested.iter().all(|name| policies.contains(name))
+        {
             return Ok(());
         }
         Err(RefusalKind::Invalid.because(
@@ -146,13 +148,13 @@ impl Policy {
             let Some(key) = next else { break };
             let (owner, parent) = self.session_or_token(&key)?;
             // An access token could be added whose digest is the key of a revoked parent.
-            if owner.id != identity.id || parent.by != session.by {
+            if owner.id != identity.id || parent.origin != session.origin {
                 return None;
             }
             next = parent.lease.and_then(|lease| lease.parent);
             (session.until, session.groups) = (session.until.min(parent.until), parent.groups);
         }
-        if let SessionOrigin::Token(digest) = session.by {
+        if let SessionOrigin::Token(digest) = session.origin {
             session.until = session.until.min(identity.token(digest)?.until);
         }
         session.until = session.until.min(identity.until);
@@ -191,7 +193,8 @@ impl Policy {
 
     fn remove_token(&mut self, digest: TokenDigest, now: Timestamp) -> Result<(), AccessRefusal> {
         // This also works while the identity is suspended, since resuming it would revive the token.
-        let already_revoked = || RefusalKind::Unauthenticated.because("this token was already revoked");
+        let already_revoked =
+            || RefusalKind::Unauthenticated.because("this token was already revoked");
         let identity = self.owner(&Credential::Token(digest)).ok_or_else(already_revoked)?;
         let unchanged = IdentityChange::of(identity.name.clone(), identity.id);
         self.change_identity(&IdentityChange { remove_token: Some(digest), ..unchanged }, now)
@@ -205,7 +208,7 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&key)?;
-        let (identity, Session { by: origin, .. }) = self.valid_session(&parent, now)?;
+        let (identity, Session { origin, .. }) = self.valid_session(&parent, now)?;
         let mut lease = Lease { parent: Some(parent), issued_at: now, renewed_at: now, terms };
         let until = lease.expiry(0, now);
         lease.terms.ttl_ns = until.nanos().saturating_sub(now.nanos());
@@ -224,7 +227,7 @@ impl Policy {
     }
 
     fn renew(&mut self, key: KeyDigest, ttl_ns: u64, now: Timestamp) -> Result<(), AccessRefusal> {
-        let (identity, Session { by: origin, lease, .. }) = self.valid_session(&key, now)?;
+        let (identity, Session { origin, lease, .. }) = self.valid_session(&key, now)?;
         let renewable = lease.filter(|lease| lease.terms.is_renewable);
         let until = renewable
             .ok_or_else(|| RefusalKind::Invalid.because("lease is not renewable"))?

@@ -395,7 +395,11 @@ mod tests {
     #[test]
     fn cluster_critical_calls_require_root_or_admin() {
         let calls_where = |predicate: fn(&CallRule) -> bool| {
-            CALLS.iter().filter(|(.., rule)| predicate(rule)).map(|(call, ..)| *call).collect::<Vec<_>>()
+            CALLS
+                .iter()
+                .filter(|(.., rule)| predicate(rule))
+                .map(|(call, ..)| *call)
+                .collect::<Vec<_>>()
         };
         let root_calls = [
             Call::SwarmJoin,

@@ -34,13 +34,19 @@ impl Policy {
                 return Some(RightHolder { subject, binding, is_by_use: false });
             }
             let use_right = RequiredRight { verb: Verb::Use, ..required.clone() };
-            let binding = rights.binding_for(&use_right).filter(|_| required.verb == Verb::Read)?.clone();
+            let binding =
+                rights.binding_for(&use_right).filter(|_| required.verb == Verb::Read)?.clone();
             Some(RightHolder { subject, binding, is_by_use: true })
         })
     }
 
     /// Returns up to `limit` identities that could grant a right.
-    pub fn granters(&self, required: &RequiredRight, now: Timestamp, limit: usize) -> Vec<SubjectName> {
+    pub fn granters(
+        &self,
+        required: &RequiredRight,
+        now: Timestamp,
+        limit: usize,
+    ) -> Vec<SubjectName> {
         let names = if required.kind.has_names() { &required.name } else { "*" };
         let grant_right = RequiredRight::new(Verb::Write, Kind::Access, names);
         self.holders(&grant_right, now).map(|holder| holder.subject).take(limit).collect()

@@ -42,7 +42,7 @@ pub struct FetchedKeys {
     keys: Option<Arc<KeySet>>,
     fetched_at_secs: u64,
     fresh_secs: u64,
-    asked_at_secs: u64,
+    attempted_at_secs: u64,
 }
 
 impl FetchedKeys {
@@ -71,9 +71,9 @@ impl FetchedKeys {
     pub fn try_begin_fetch(&mut self, now_secs: u64) -> bool {
         let pause_secs =
             self.usable(now_secs).map_or(FETCH_INTERVAL_SECS_WITHOUT_KEYS, |_| FETCH_INTERVAL_SECS);
-        let is_allowed = now_secs.abs_diff(self.asked_at_secs) >= pause_secs;
+        let is_allowed = now_secs.abs_diff(self.attempted_at_secs) >= pause_secs;
         if is_allowed {
-            self.asked_at_secs = now_secs;
+            self.attempted_at_secs = now_secs;
         }
         is_allowed
     }

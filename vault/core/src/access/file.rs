@@ -234,7 +234,8 @@ impl PolicyFile {
     /// Returns an error message if a subject is not declared in the file. Without this check, a
     /// misspelled name would have no rights and would pass every `cannot` test.
     fn unknown(&self, name: &SubjectName) -> Option<String> {
-        let is_declared = |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
+        let is_declared =
+            |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
         let is_known = !self.scope.is_empty()
             || name.has_members_elsewhere()
             || is_declared(Fact::Identity)
@@ -309,10 +310,15 @@ impl Claim {
             return is_missing
                 .then(|| format!("{subject} cannot {}: no grant allows it", right_over(names)));
         }
-        let narrower =
-            rights.bindings().map(|binding| &binding.names).filter(|bound| names.covers(bound.as_str()));
+        let narrower = rights
+            .bindings()
+            .map(|binding| &binding.names)
+            .filter(|bound| names.covers(bound.as_str()));
         [names].into_iter().chain(narrower).map(right_over).find_map(|right| {
-            Some(format!("{subject} can {right}: allowed by 'grant {}'", rights.binding_for(&right)?))
+            Some(format!(
+                "{subject} can {right}: allowed by 'grant {}'",
+                rights.binding_for(&right)?
+            ))
         })
     }
 }

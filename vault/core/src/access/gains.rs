@@ -25,9 +25,12 @@ impl Policy {
         for subject in groups.chain(self.identities().map(|identity| identity.name.clone())) {
             let identity = self.identity(subject.as_str());
             let expiry = |expiries: &BTreeMap<(&SubjectName, Verb), Timestamp>, verb| {
-                let names = identity.into_iter().flat_map(|identity| &identity.groups).chain([&subject]);
+                let names =
+                    identity.into_iter().flat_map(|identity| &identity.groups).chain([&subject]);
                 let last = names.filter_map(|name| expiries.get(&(name, verb)).copied()).max();
-                last.unwrap_or(now).min(identity.map_or(FOREVER, |identity| identity.until)).max(now)
+                last.unwrap_or(now)
+                    .min(identity.map_or(FOREVER, |identity| identity.until))
+                    .max(now)
             };
             let is_gained = |verb: &Verb| expiry(&after, *verb) > expiry(&before, *verb);
             let verbs: Vec<_> = Verb::ALL.iter().copied().filter(is_gained).collect();

@@ -130,7 +130,7 @@ impl fmt::Display for Login {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     pub key: KeyDigest,
-    pub by: SessionOrigin,
+    pub origin: SessionOrigin,
     pub until: Timestamp,
     /// The groups that the OIDC provider reported at login.
     pub groups: Vec<SubjectName>,
@@ -149,7 +149,7 @@ pub enum SessionOrigin {
 impl Session {
     /// Creates a session without any groups from an OIDC provider.
     pub fn new(key: KeyDigest, origin: SessionOrigin, until: Timestamp) -> Self {
-        Self { key, by: origin, until, groups: Vec::new(), lease: None }
+        Self { key, origin, until, groups: Vec::new(), lease: None }
     }
 }
 
@@ -171,7 +171,7 @@ impl SessionOrigin {
 impl fmt::Display for Session {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "session {:08x} by ", session_id(&self.key))?;
-        match &self.by {
+        match &self.origin {
             SessionOrigin::SshKey(key) => write!(out, "SSH key {key}"),
             SessionOrigin::Jwt(login) => write!(out, "JWT of {}", login.issuer()),
             SessionOrigin::Token(digest) => write!(out, "token {digest}"),

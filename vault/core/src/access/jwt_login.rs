@@ -88,7 +88,9 @@ impl JwtLogin {
         claims.sort_by_key(|(name, _)| (rank(name), name.clone()));
         let has_claim = |claim: &&str| claims.iter().any(|(name, _)| name == claim);
         let is_valid = |text: &String| (1..=CLAIM_BYTES_MAX).contains(&text.len());
-        if claims.len() > LOGIN_CLAIMS_MAX || !claims.is_sorted_by(|previous, next| previous.0 != next.0) {
+        if claims.len() > LOGIN_CLAIMS_MAX
+            || !claims.is_sorted_by(|previous, next| previous.0 != next.0)
+        {
             Err(JwtLoginError::Count)
         } else if !claims.iter().all(|(name, value)| is_valid(name) && is_valid(value)) {
             Err(JwtLoginError::Claim)
@@ -254,7 +256,10 @@ mod tests {
             ("jwt k a%3db=%23%20%25 sub=\u{e4}'", "jwt k sub=%C3%A4%27 a%3Db=%23%20%25"),
         ] {
             let login = JwtLogin::parse(input).unwrap();
-            assert_eq!((login.to_string().as_str(), JwtLogin::parse(canonical)), (canonical, Ok(login)));
+            assert_eq!(
+                (login.to_string().as_str(), JwtLogin::parse(canonical)),
+                (canonical, Ok(login))
+            );
         }
     }
 

@@ -47,9 +47,7 @@ impl Names {
         let mut patterns: Vec<_> = patterns.collect();
         // After sorting, each pattern directly precedes the ones it covers. The order is that of
         // `Folded`.
-        patterns.sort_by(|a, b| {
-            (a.is_path(), a.prefix()).cmp(&(b.is_path(), b.prefix()))
-        });
+        patterns.sort_by(|a, b| (a.is_path(), a.prefix()).cmp(&(b.is_path(), b.prefix())));
         patterns.dedup_by(|next, previous| previous.covers(next.as_str()));
         patterns
     }
@@ -83,7 +81,9 @@ impl Names {
         }
         // Compare from the end to find a mismatch sooner, because a caller's names tend to share a
         // prefix.
-        let is_same = |(name_byte, pattern_byte): (u8, u8)| name_byte == pattern_byte || name_byte.to_ascii_lowercase() == pattern_byte;
+        let is_same = |(name_byte, pattern_byte): (u8, u8)| {
+            name_byte == pattern_byte || name_byte.to_ascii_lowercase() == pattern_byte
+        };
         compared.is_some_and(|compared| {
             compared.len() == pattern.len()
                 && compared.bytes().zip(pattern.bytes()).rev().all(is_same)
@@ -126,17 +126,21 @@ impl SubjectName {
         if let Some((issuer, group)) = text.split_once(':').filter(|_| name != SOCKET_GROUP) {
             let issuer = IssuerName::parse(issuer).map_err(|_| SubjectNameError)?;
             let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"*#'\"".contains(&byte);
-            let is_valid = (1..=CLAIM_BYTES_MAX).contains(&group.len()) && group.bytes().all(is_plain);
-            return is_valid.then(|| Self(format!("{issuer}:{group}").into())).ok_or(SubjectNameError);
+            let is_valid =
+                (1..=CLAIM_BYTES_MAX).contains(&group.len()) && group.bytes().all(is_plain);
+            return is_valid
+                .then(|| Self(format!("{issuer}:{group}").into()))
+                .ok_or(SubjectNameError);
         }
-        let is_valid = name == SOCKET_GROUP || name != "root" && SecretName::parse_plain(&name).is_ok();
+        let is_valid =
+            name == SOCKET_GROUP || name != "root" && SecretName::parse_plain(&name).is_ok();
         if is_valid { Ok(Self(name.into())) } else { Err(SubjectNameError) }
     }
 
     /// Generates an identity name such as `corp.alice.k3x9w2` for a person who gains access through
     /// an OIDC provider's group. Users can choose their own username, which is the middle part, so
     /// the name also includes the issuer and a suffix taken from the identity's ID.
-    pub(super) fn of_newcomer(issuer: &IssuerName, hint: &str, id: ObjectId) -> Self {
+    pub(super) fn for_new_user(issuer: &IssuerName, hint: &str, id: ObjectId) -> Self {
         let user = hint.split('@').next().unwrap_or_default().to_ascii_lowercase();
         let user: String = user.chars().filter(char::is_ascii_alphanumeric).take(24).collect();
         let user = if user.is_empty() { "user" } else { &user };
@@ -251,7 +255,8 @@ mod tests {
         for invalid in ["/*", "a/", "a/b*", "a/b-*", "a/*/b", "a/../*", "coffer/*", "coffer/a"] {
             assert_eq!(Names::parse(invalid), Err(NamesError), "{invalid}");
         }
-        let patterns = ["a-b/c", "a-c", "a-b/*", "a-*", "b"].map(|text| Names::parse(text).unwrap());
+        let patterns =
+            ["a-b/c", "a-c", "a-b/*", "a-*", "b"].map(|text| Names::parse(text).unwrap());
         let widest = Names::widest(patterns.into_iter());
         assert!(widest.iter().map(Names::as_str).eq(["a-*", "b", "a-b/*"]));
         assert!(SubjectName::parse("a/b").is_err() && IssuerName::parse("a/b").is_err());

@@ -114,13 +114,16 @@ impl Policy {
     /// Returns the number of unexpired sessions that an identity has.
     pub fn sessions_of(&self, identity: &Identity, now: Timestamp) -> usize {
         let personal = identity.sessions.iter().filter(|session| now < session.until).count();
-        let programs = self.programs.keys_of(&identity.name).filter_map(|key| self.authenticate(key));
+        let programs =
+            self.programs.keys_of(&identity.name).filter_map(|key| self.authenticate(key));
         personal.saturating_add(programs.filter(|(_, session)| now < session.until).count())
     }
 
     /// Returns all program sessions, each with its identity.
     pub fn program_sessions(&self) -> impl Iterator<Item = (&Arc<Identity>, &Session)> {
-        self.programs.all().filter_map(|(name, session)| Some((self.identities.get(name)?, session)))
+        self.programs
+            .all()
+            .filter_map(|(name, session)| Some((self.identities.get(name)?, session)))
     }
 
     /// Adds a program session.
@@ -134,7 +137,8 @@ impl Policy {
         &'a self,
         lower_bound: &'a JwtLogin,
     ) -> impl Iterator<Item = (&'a JwtLogin, &'a SubjectName)> {
-        let following = self.credentials.range(Credential::Login(Login::Jwt(lower_bound.clone()))..);
+        let following =
+            self.credentials.range(Credential::Login(Login::Jwt(lower_bound.clone()))..);
         following.map_while(|(credential, identity)| {
             let Credential::Login(Login::Jwt(login)) = credential else { return None };
             login.has_id_of(lower_bound).then_some((login, &identity.name))
@@ -204,7 +208,8 @@ impl Policy {
 
     /// Returns the identities that this subject's bindings apply to.
     pub fn members<'a>(&'a self, name: &'a SubjectName) -> impl Iterator<Item = &'a Arc<Identity>> {
-        self.identities().filter(move |identity| identity.name == *name || identity.groups.contains(name))
+        self.identities()
+            .filter(move |identity| identity.name == *name || identity.groups.contains(name))
     }
 
     /// Returns all bindings, including expired ones, ordered by subject.
@@ -243,13 +248,15 @@ impl Policy {
         subject: &SubjectName,
         keep: impl Fn(&Binding) -> bool,
     ) {
-        let retained = self.bindings_of(subject.as_str()).iter().filter(|binding| keep(binding)).cloned();
+        let retained =
+            self.bindings_of(subject.as_str()).iter().filter(|binding| keep(binding)).cloned();
         self.set_bindings(subject, retained.collect());
     }
 
     fn set_bindings(&mut self, subject: &SubjectName, bindings: Vec<Binding>) {
         let old_count = self.bindings.remove(subject).map_or(0, |old| old.len());
-        self.binding_count = self.binding_count.saturating_sub(old_count).saturating_add(bindings.len());
+        self.binding_count =
+            self.binding_count.saturating_sub(old_count).saturating_add(bindings.len());
         if !bindings.is_empty() {
             self.bindings.insert(subject.clone(), bindings.into());
         }
@@ -268,7 +275,9 @@ impl Policy {
     pub fn put_identity(&mut self, identity: Identity) {
         self.remove_identity(&identity.name);
         let identity = Arc::new(identity);
-        self.credentials.extend(credentials_of(&identity).map(|credential| (credential, Arc::clone(&identity))));
+        self.credentials.extend(
+            credentials_of(&identity).map(|credential| (credential, Arc::clone(&identity))),
+        );
         self.session_count = self.session_count.saturating_add(identity.sessions.len());
         self.identities.insert(identity.name.clone(), identity);
     }
@@ -283,7 +292,7 @@ impl Policy {
 
     /// Returns the time by which something must have expired to be dropped from a list that has
     /// `count` of at most `max` items.
-    pub(super) fn dropped_by(&self, now: Timestamp, count: usize, max: usize) -> Timestamp {
+    pub(super) fn expiry_cutoff(&self, now: Timestamp, count: usize, max: usize) -> Timestamp {
         if self.is_on_hold && count < max { Timestamp::default() } else { now }
     }
 
@@ -332,7 +341,10 @@ impl Policy {
         predicate: impl Fn(&Identity) -> bool,
         change: impl Fn(&mut Identity),
     ) {
-        let matching = self.identities().filter(|identity| predicate(identity)).map(|identity| Identity::clone(identity));
+        let matching = self
+            .identities()
+            .filter(|identity| predicate(identity))
+            .map(|identity| Identity::clone(identity));
         for mut identity in matching.collect::<Vec<_>>() {
             change(&mut identity);
             self.put_identity(identity);

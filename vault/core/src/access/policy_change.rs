@@ -130,7 +130,7 @@ impl Policy {
     /// role over `*`, while managing a binding requires the admin role over the binding's names.
     /// Any change that lets someone act as a subject counts as granting all of that subject's
     /// bindings.
-    pub fn needs(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
+    pub fn required_rights(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
         let manage_all = RequiredRight::of_all(Verb::Write, Kind::Access);
         let manage_until =
             |until| RequiredRight { until, ..RequiredRight::of_all(Verb::Write, Kind::Access) };
@@ -140,11 +140,11 @@ impl Policy {
         };
         match step {
             PolicyChange::Grant(binding) => {
-                let reserved_slot = manage_all.to("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
+                let reserved_slot = manage_all.with_action("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
                 let is_full = self.is_nearly_full(binding, now);
                 // Granting a role to an OIDC provider's group also lets its members log in, so it
                 // requires an admin over `*`.
-                let provider_login = binding.subject.issuer().map(|_| manage_until(binding.until).to("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
+                let provider_login = binding.subject.issuer().map(|_| manage_until(binding.until).with_action("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
                 [RequiredRight::to_grant(binding)]
                     .into_iter()
                     .chain(is_full.then_some(reserved_slot))
@@ -156,15 +156,18 @@ impl Policy {
             }
             PolicyChange::Identity(change) => {
                 let existing = self.identity(change.name.as_str());
-                let is_longer =
-                    change.until.zip(existing).is_some_and(|(until, identity)| until > identity.until);
+                let is_longer = change
+                    .until
+                    .zip(existing)
+                    .is_some_and(|(until, identity)| until > identity.until);
                 let enables_login = change.invite.is_some()
                     || change.add_login.is_some()
                     || change.add_token.is_some()
                     || change.is_suspended == Some(false)
                     || is_longer;
-                let subjects =
-                    existing.iter().flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
+                let subjects = existing
+                    .iter()
+                    .flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
                 let delegated = subjects.filter(|_| enables_login).flat_map(grants_of);
                 // The caller must remain an admin for the token's whole lifetime, because tokens do
                 // not appear in policy files and gain any rights that their identity is granted
@@ -174,9 +177,10 @@ impl Policy {
                     delegated.chain(change.grant.iter().map(RequiredRight::to_grant)).chain(token);
                 [manage_all].into_iter().chain(delegated).collect()
             }
-            PolicyChange::Group { name, add, .. } => {
-                [manage_all].into_iter().chain(grants_of(name).filter(|_| !add.is_empty())).collect()
-            }
+            PolicyChange::Group { name, add, .. } => [manage_all]
+                .into_iter()
+                .chain(grants_of(name).filter(|_| !add.is_empty()))
+                .collect(),
             PolicyChange::Remove(_) => vec![manage_all],
             // Require an admin role that never expires, because anyone who controls an issuer's
             // keys can log in as any of its current or future users.
@@ -186,8 +190,8 @@ impl Policy {
             PolicyChange::RemoveIssuer { .. } => {
                 vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), manage_all]
             }
-            PolicyChange::Request(step) => self.needs_of_request(step, now),
-            PolicyChange::Apply(batch) => self.needs_of_batch(batch, now),
+            PolicyChange::Request(step) => self.rights_for_request(step, now),
+            PolicyChange::Apply(batch) => self.rights_for_batch(batch, now),
             // Logging in or out requires only the credential itself, not any right.
             PolicyChange::Login { .. }
             | PolicyChange::Logout(_)
@@ -202,7 +206,8 @@ impl Policy {
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
         let is_other = |other: &&Binding| now < other.until && !other.is(binding);
-        let subject_count = self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
+        let subject_count =
+            self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
         is_near(subject_count, SUBJECT_BINDINGS_MAX)
             || is_near(self.binding_count(), BINDINGS_MAX)
                 && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
@@ -220,7 +225,9 @@ impl Policy {
             PolicyChange::Remove(name) => next.remove(name)?,
             PolicyChange::Request(step) => next.change_request(step, now)?,
             PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
-            PolicyChange::Login { session, by: fingerprint, code } => next.log_in(*session, *fingerprint, *code, now)?,
+            PolicyChange::Login { session, by: fingerprint, code } => {
+                next.log_in(*session, *fingerprint, *code, now)?
+            }
             PolicyChange::Session(change) => next.change_session(*change, now)?,
             PolicyChange::Logout(key) => next.log_out(key, now)?,
             PolicyChange::SetIssuer(issuer) => next.set_issuer(issuer)?,
@@ -239,18 +246,24 @@ impl Policy {
             return Err(RefusalKind::Invalid.because("a binding's expiry must be in the future"));
         }
         let count = self.bindings_of(subject.as_str()).len();
-        let dropped_by = self.dropped_by(now, count, SUBJECT_BINDINGS_MAX);
+        let dropped_by = self.expiry_cutoff(now, count, SUBJECT_BINDINGS_MAX);
         self.retain_bindings(subject, |other| dropped_by < other.until && !other.is(binding));
         if self.binding_count() >= BINDINGS_MAX {
-            let expired =
-                self.bindings().filter(|binding| binding.until <= now).map(|binding| binding.subject.clone());
+            let expired = self
+                .bindings()
+                .filter(|binding| binding.until <= now)
+                .map(|binding| binding.subject.clone());
             for subject in expired.collect::<Vec<_>>() {
                 self.retain_bindings(&subject, |binding| now < binding.until);
             }
         }
         let subject_count = self.bindings_of(subject.as_str()).len();
-        AccessRefusal::require_room(subject_count, SUBJECT_BINDINGS_MAX, "bindings per identity or group")?;
-        AccessRefusal::require_room(self.binding_count(), BINDINGS_MAX, "bindings")?;
+        AccessRefusal::require_capacity(
+            subject_count,
+            SUBJECT_BINDINGS_MAX,
+            "bindings per identity or group",
+        )?;
+        AccessRefusal::require_capacity(self.binding_count(), BINDINGS_MAX, "bindings")?;
         self.put_binding(binding.clone());
         Ok(())
     }
@@ -292,7 +305,11 @@ impl Policy {
                 return Err(AccessRefusal::no_subject(name));
             }
             None => {
-                AccessRefusal::require_room(self.identities().len(), IDENTITIES_MAX, "identities")?;
+                AccessRefusal::require_capacity(
+                    self.identities().len(),
+                    IDENTITIES_MAX,
+                    "identities",
+                )?;
                 Identity::new(*id, name.clone())
             }
         };
@@ -300,7 +317,7 @@ impl Policy {
         identity.is_suspended = is_suspended.unwrap_or(identity.is_suspended);
         if identity.is_suspended {
             (identity.sessions, identity.invitation) = (Vec::new(), None);
-            self.programs.remove_of(name, |_| true);
+            self.programs.remove_matching(name, |_| true);
         }
         self.change_logins(&mut identity, change, now)?;
         if let Some(code) = invite {
@@ -327,13 +344,14 @@ impl Policy {
         };
         if let Some(login) = remove_login {
             identity.logins.take(login).ok_or_else(|| missing("login"))?;
-            identity.sessions.retain(|session| !session.by.is(login));
-            self.programs.remove_of(name, |session| session.by.is(login));
+            identity.sessions.retain(|session| !session.origin.is(login));
+            self.programs.remove_matching(name, |session| session.origin.is(login));
         }
         if let Some(digest) = *remove_token {
             identity.token(digest).ok_or_else(|| missing("token"))?;
             identity.tokens.retain(|token| token.digest != digest);
-            self.programs.remove_of(name, |session| session.by == SessionOrigin::Token(digest));
+            self.programs
+                .remove_matching(name, |session| session.origin == SessionOrigin::Token(digest));
         }
         add_login.iter().try_for_each(|login| self.add_login(identity, login))?;
         add_token.iter().try_for_each(|token| self.add_token(identity, token, now))
@@ -354,7 +372,7 @@ impl Policy {
             ))),
             None => {
                 let count = identity.logins.len();
-                AccessRefusal::require_room(count, IDENTITY_LOGINS_MAX, "logins per identity")?;
+                AccessRefusal::require_capacity(count, IDENTITY_LOGINS_MAX, "logins per identity")?;
                 identity.logins.insert(login.clone());
                 Ok(())
             }
@@ -371,7 +389,7 @@ impl Policy {
             if self.has_subject(name) || name.issuer().is_some() || add.is_empty() {
                 return Err(is_not(name, "a group whose members can be changed"));
             }
-            AccessRefusal::require_room(self.groups().len(), GROUPS_MAX, "groups")?;
+            AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
         }
         for member in remove {
@@ -384,7 +402,7 @@ impl Policy {
         for member in add {
             let mut identity = self.member(member)?;
             let others = identity.groups.iter().filter(|group| *group != name).count();
-            AccessRefusal::require_room(others, IDENTITY_GROUPS_MAX, "groups per identity")?;
+            AccessRefusal::require_capacity(others, IDENTITY_GROUPS_MAX, "groups per identity")?;
             identity.groups.insert(name.clone());
             self.put_identity(identity);
         }
@@ -412,7 +430,7 @@ impl Policy {
             );
         }
         self.retain_bindings(name, |_| false);
-        self.programs.remove_of(name, |_| true);
+        self.programs.remove_matching(name, |_| true);
         self.remove_identity(name);
         if self.has_group(name) {
             self.remove_group(name);
@@ -449,7 +467,8 @@ impl Policy {
         now: Timestamp,
     ) -> Option<&Arc<Identity>> {
         let invited = self.owner(&Credential::Invitation(code?));
-        invited.filter(|identity| identity.invitation.is_some_and(|invitation| now < invitation.until))
+        invited
+            .filter(|identity| identity.invitation.is_some_and(|invitation| now < invitation.until))
     }
 
     fn log_in(
@@ -486,14 +505,15 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&session.key)?;
-        identity.invitation = identity.invitation.filter(|invitation| Some(invitation.code) != code);
-        let dropped_by = self.dropped_by(now, identity.sessions.len(), IDENTITY_SESSIONS_MAX);
+        identity.invitation =
+            identity.invitation.filter(|invitation| Some(invitation.code) != code);
+        let dropped_by = self.expiry_cutoff(now, identity.sessions.len(), IDENTITY_SESSIONS_MAX);
         identity.sessions.retain(|session| is_kept(session, dropped_by));
         if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
             identity.sessions.sort_by_key(|session| session.until);
             identity.sessions.remove(0);
         } else {
-            AccessRefusal::require_room(self.session_count(), SESSIONS_MAX, "sessions")?;
+            AccessRefusal::require_capacity(self.session_count(), SESSIONS_MAX, "sessions")?;
         }
         identity
             .sessions
@@ -528,7 +548,10 @@ impl Policy {
     /// Revokes all sessions and invitations.
     pub(crate) fn log_all_out(&mut self) {
         self.programs = ProgramSessions::default();
-        self.change_identities(|_| true, |identity| (identity.sessions, identity.invitation) = (Vec::new(), None));
+        self.change_identities(
+            |_| true,
+            |identity| (identity.sessions, identity.invitation) = (Vec::new(), None),
+        );
     }
 }
 
@@ -589,7 +612,9 @@ impl fmt::Display for IdentityChange {
         let parts = [
             invite.map(|_| format!("invite {name}")),
             grant.as_ref().map(|binding| format!("grant {binding}")),
-            is_suspended.map(|is_suspended| format!("{} {name}", if is_suspended { "suspend" } else { "resume" })),
+            is_suspended.map(|is_suspended| {
+                format!("{} {name}", if is_suspended { "suspend" } else { "resume" })
+            }),
             until.map(|until| match until {
                 FOREVER => format!("{name} never expires"),
                 until => format!("{name} expires at {}", until.to_second()),

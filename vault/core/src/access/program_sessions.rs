@@ -71,7 +71,7 @@ impl ProgramSessions {
         self.remove(&session.key);
         let expiry_key = (session.until, session.key);
         self.by_end.insert(expiry_key);
-        self.change_own(&name, |sessions| sessions.insert(eviction_order(&session)));
+        self.update_identity_index(&name, |sessions| sessions.insert(eviction_order(&session)));
         self.children.extend(parent_link(&session));
         self.by_key.insert(session.key, Arc::new((name, session)));
     }
@@ -80,14 +80,20 @@ impl ProgramSessions {
         let Some(removed) = self.by_key.remove(key) else { return };
         let expiry_key = (removed.1.until, *key);
         self.by_end.remove(&expiry_key);
-        self.change_own(&removed.0, |sessions| sessions.remove(&eviction_order(&removed.1)));
+        self.update_identity_index(&removed.0, |sessions| {
+            sessions.remove(&eviction_order(&removed.1))
+        });
         if let Some(link) = parent_link(&removed.1) {
             self.children.remove(&link);
         }
     }
 
     /// Removes an identity's sessions that match the predicate.
-    pub(super) fn remove_of(&mut self, name: &SubjectName, predicate: impl Fn(&Session) -> bool) {
+    pub(super) fn remove_matching(
+        &mut self,
+        name: &SubjectName,
+        predicate: impl Fn(&Session) -> bool,
+    ) {
         for (_, key) in self.by_identity.get(name).cloned().unwrap_or_default() {
             if self.find(&key).is_some_and(|(_, session)| predicate(session)) {
                 self.remove(&key);
@@ -95,7 +101,11 @@ impl ProgramSessions {
         }
     }
 
-    fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut ByTime) -> T) {
+    fn update_identity_index<T>(
+        &mut self,
+        name: &SubjectName,
+        change: impl FnOnce(&mut ByTime) -> T,
+    ) {
         let mut sessions = self.by_identity.remove(name).unwrap_or_default();
         self.counts.remove(&(sessions.len(), name.clone()));
         change(&mut sessions);
@@ -136,7 +146,7 @@ mod tests {
         assert_eq!(log_in(&quiet, 20, 0), [0, 18, 19, 20]);
         assert_eq!(log_in(&busy, 21, 118), [19, 20, 21], "expired sessions are evicted first");
         for name in [quiet, busy] {
-            sessions.remove_of(&name, |_| true);
+            sessions.remove_matching(&name, |_| true);
         }
         assert_eq!(sessions, ProgramSessions::default());
     }
@@ -150,8 +160,11 @@ mod tests {
         for (n, parent, renewed, until) in
             [(1, None, 4, 14), (2, Some(key(9)), 2, 122), (3, None, 3, 13)]
         {
-            let lease =
-                Lease { parent, renewed_at: time(renewed), ..Lease::of_login(0, time(u64::from(n))) };
+            let lease = Lease {
+                parent,
+                renewed_at: time(renewed),
+                ..Lease::of_login(0, time(u64::from(n)))
+            };
             let session =
                 Session::new(key(n), SessionOrigin::Token(TokenDigest([0; 32])), time(until));
             sessions.insert(name.clone(), Session { lease: Some(lease), ..session });

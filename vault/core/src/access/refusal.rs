@@ -51,7 +51,7 @@ impl AccessRefusal {
         )
     }
 
-    pub(super) fn require_room(count: usize, max: usize, noun: &str) -> Result<(), Self> {
+    pub(super) fn require_capacity(count: usize, max: usize, noun: &str) -> Result<(), Self> {
         let full = || {
             RefusalKind::Full
                 .because(format!("at most {max} {noun} are allowed: remove some first"))

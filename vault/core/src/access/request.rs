@@ -28,7 +28,7 @@ pub struct AccessRequest {
     /// The requester's ID, so that a later identity with the same name does not inherit the
     /// request.
     pub requester: ObjectId,
-    pub wanted: RequestedGrant,
+    pub grant: RequestedGrant,
     pub until: Timestamp,
     pub decision: Option<Decision>,
 }
@@ -38,7 +38,7 @@ pub struct AccessRequest {
 pub struct Decision {
     pub verdict: Verdict,
     /// The identity that closed the request, or `None` if the caller had no identity, such as root.
-    pub by: Option<SubjectName>,
+    pub decided_by: Option<SubjectName>,
 }
 
 /// The ways to close a request.

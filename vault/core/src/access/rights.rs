@@ -32,7 +32,7 @@ pub struct RequiredRight {
     pub id: Option<ObjectId>,
     /// A description of the action for the error message. It is used when naming the missing right
     /// would be confusing or would reveal an object that the caller may not see.
-    pub why: Option<&'static str>,
+    pub action: Option<&'static str>,
 }
 
 impl RequiredRight {
@@ -44,7 +44,7 @@ impl RequiredRight {
             name: name.into(),
             until: Timestamp::default(),
             id: None,
-            why: None,
+            action: None,
         }
     }
 
@@ -56,8 +56,8 @@ impl RequiredRight {
 
     /// Sets the description of the action to use in the error message.
     #[must_use]
-    pub fn to(self, action: &'static str) -> Self {
-        Self { why: Some(action), ..self }
+    pub fn with_action(self, action: &'static str) -> Self {
+        Self { action: Some(action), ..self }
     }
 
     /// Returns the right required to grant a binding. Only admins have this right. No further check
@@ -133,7 +133,8 @@ impl Policy {
 
     /// Returns the rights of a remote caller that authenticated with this key.
     pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
-        let authenticated = self.authenticate(key).map(|(identity, session)| (Arc::clone(identity), session));
+        let authenticated =
+            self.authenticate(key).map(|(identity, session)| (Arc::clone(identity), session));
         let (identity, session) = authenticated.unzip();
         self.with_bindings(Rights { identity, session, ..Rights::at(now) })
     }
@@ -187,7 +188,10 @@ impl Rights {
 
     /// Returns the caller's own name, followed by the names of its groups.
     pub fn subjects(&self) -> impl Iterator<Item = &str> {
-        let names = self.identity.iter().flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
+        let names = self
+            .identity
+            .iter()
+            .flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
         let from_provider = self.session.iter().flat_map(|session| &session.groups);
         names.chain(from_provider).map(SubjectName::as_str).chain(self.built_in)
     }
@@ -201,7 +205,8 @@ impl Rights {
     /// binding.
     pub fn binding_for(&self, required: &RequiredRight) -> Option<&Binding> {
         let identity_expiry = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
-        let mut candidates = self.bindings().filter(|binding| binding.until.min(identity_expiry) >= required.until);
+        let mut candidates =
+            self.bindings().filter(|binding| binding.until.min(identity_expiry) >= required.until);
         candidates.find(|binding| binding.allows(required.verb, required.kind, &required.name))
     }
 
@@ -248,10 +253,15 @@ impl Rights {
     /// from this address.
     pub fn require_login_from(&self, address: IpAddr) -> Result<(), AccessRefusal> {
         self.require_login()?;
-        let Some(SessionOrigin::Token(digest)) = self.session().map(|session| &session.by) else {
+        let Some(SessionOrigin::Token(digest)) = self.session().map(|session| &session.origin)
+        else {
             return Ok(());
         };
-        if self.identity().and_then(|identity| identity.token(*digest)).is_some_and(|token| token.allows(address)) {
+        if self
+            .identity()
+            .and_then(|identity| identity.token(*digest))
+            .is_some_and(|token| token.allows(address))
+        {
             return Ok(());
         }
         Err(RefusalKind::Denied.because(format!("this login may not be used from {address}")))
@@ -264,7 +274,7 @@ impl Rights {
             return Ok(());
         }
         self.require_login()?;
-        let RequiredRight { verb, kind, name, id, why: action, .. } = required;
+        let RequiredRight { verb, kind, name, id, action, .. } = required;
         let caller = self.caller();
         if let Some(action) = action {
             return Err(RefusalKind::Denied.because(format!("{caller} may not {action}")));
@@ -283,7 +293,7 @@ impl Rights {
             )
         } else {
             let names = if kind.has_names() { name } else { "*" };
-            let request_hint = self.how_to_ask(*verb, *kind, names);
+            let request_hint = self.request_hint_for(*verb, *kind, names);
             format!("{caller} may not {required}. To see who can help: coffer can-i {required} --explain{request_hint}")
         }))
     }
@@ -303,7 +313,7 @@ impl Rights {
             (_, Kind::Access) => format!("{caller} may not change rights. Ask root or an admin"),
             _ => format!(
                 "{caller} may not {verb} any {kind}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
-                self.how_to_ask(verb, kind, "NAME")
+                self.request_hint_for(verb, kind, "NAME")
             ),
         }))
     }
@@ -318,7 +328,7 @@ impl Rights {
 
     /// Returns a hint on how to request access. It is empty for callers without an identity, who
     /// cannot make requests.
-    fn how_to_ask(&self, verb: Verb, kind: Kind, names: &str) -> String {
+    fn request_hint_for(&self, verb: Verb, kind: Kind, names: &str) -> String {
         let role = Role::with(verb, kind).next().filter(|_| self.identity.is_some());
         role.map_or_else(String::new, |role| {
             format!(
@@ -328,7 +338,9 @@ impl Rights {
     }
 
     fn expiry_of(&self, required: &RequiredRight) -> Timestamp {
-        let bindings = self.bindings().filter(|binding| binding.allows(required.verb, required.kind, &required.name));
+        let bindings = self
+            .bindings()
+            .filter(|binding| binding.allows(required.verb, required.kind, &required.name));
         let expiry = bindings.map(|binding| binding.until).max().unwrap_or(self.now);
         self.identity.as_ref().map_or(expiry, |identity| identity.until.min(expiry))
     }

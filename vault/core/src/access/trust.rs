@@ -49,7 +49,7 @@ pub struct JwtEntry {
 pub struct JwtRequest<'a> {
     pub session: KeyDigest,
     /// The identity to log in as, if the JWT matches several.
-    pub wanted: Option<&'a SubjectName>,
+    pub identity: Option<&'a SubjectName>,
     pub code: Option<CodeDigest>,
     /// The ID to assign if a new identity is created.
     pub id: ObjectId,
@@ -60,7 +60,7 @@ impl Policy {
         issuer.validate()?;
         let name = &issuer.name;
         match self.issuer(name) {
-            None => AccessRefusal::require_room(self.issuers().len(), ISSUERS_MAX, "issuers")?,
+            None => AccessRefusal::require_capacity(self.issuers().len(), ISSUERS_MAX, "issuers")?,
             Some(existing) if (existing.kind, &existing.url) == (issuer.kind, &issuer.url) => {}
             // The claims in existing logins are meaningful only for the original issuer, so an
             // issuer's kind or URL can change only while it is unused.
@@ -90,7 +90,7 @@ impl Policy {
                 listed(subjects.iter())
             )));
         }
-        let uses_issuer = |session: &Session| session.by.issuer() == Some(name);
+        let uses_issuer = |session: &Session| session.origin.issuer() == Some(name);
         for subject in subjects {
             let Some(existing) = self.identity(subject.as_str()) else {
                 self.retain_bindings(&subject, |_| false);
@@ -99,7 +99,7 @@ impl Policy {
             let mut identity = Identity::clone(existing);
             identity.logins.retain(|login| login.issuer() != Some(name));
             identity.sessions.retain(|session| !uses_issuer(session));
-            self.programs.remove_of(&subject, uses_issuer);
+            self.programs.remove_matching(&subject, uses_issuer);
             self.put_identity(identity);
         }
         self.issuers.remove(name);
@@ -109,8 +109,9 @@ impl Policy {
     /// Returns the subjects that depend on an issuer: identities that log in through it, and those
     /// of its groups that have bindings.
     pub fn subjects_of_issuer(&self, name: &IssuerName) -> Vec<SubjectName> {
-        let has_login =
-            |identity: &&Arc<Identity>| identity.logins.iter().any(|login| login.issuer() == Some(name));
+        let has_login = |identity: &&Arc<Identity>| {
+            identity.logins.iter().any(|login| login.issuer() == Some(name))
+        };
         let identities = self.identities().filter(has_login).map(|identity| &identity.name);
         let groups = self.provider_groups().filter(|group| group.issuer() == Some(name.as_str()));
         identities.chain(groups).cloned().collect()
@@ -128,9 +129,14 @@ impl Policy {
 
     /// Rejects an identity that has both an access token and a person's login, because the token
     /// would keep working after the person's key or account was revoked.
-    pub(super) fn require_no_person_with_token(&self, identity: &Identity) -> Result<(), AccessRefusal> {
-        let is_personal = |login: &Login| login.issuer().is_none_or(|issuer| self.is_for_people(issuer));
-        if identity.tokens.is_empty() || identity.invitation.is_none() && !identity.logins.iter().any(is_personal)
+    pub(super) fn require_no_person_with_token(
+        &self,
+        identity: &Identity,
+    ) -> Result<(), AccessRefusal> {
+        let is_personal =
+            |login: &Login| login.issuer().is_none_or(|issuer| self.is_for_people(issuer));
+        if identity.tokens.is_empty()
+            || identity.invitation.is_none() && !identity.logins.iter().any(is_personal)
         {
             return Ok(());
         }
@@ -159,7 +165,7 @@ impl Policy {
         let code = None;
         let newcomer = None;
         let Some(client) = &issuer.client else {
-            let login = self.login_met_by(issuer, claims, request.wanted)?;
+            let login = self.login_met_by(issuer, claims, request.identity)?;
             return Ok(JwtEntry { session, login, groups, code, newcomer });
         };
         let login =
@@ -179,7 +185,7 @@ impl Policy {
         }
         let hint = claims.text("preferred_username").unwrap_or_default();
         let newcomer = (!is_known && request.code.is_none())
-            .then(|| (SubjectName::of_newcomer(&issuer.name, &hint, request.id), request.id));
+            .then(|| (SubjectName::for_new_user(&issuer.name, &hint, request.id), request.id));
         Ok(JwtEntry { session, login, groups, code: request.code, newcomer })
     }
 
@@ -195,8 +201,9 @@ impl Policy {
     ) -> Result<JwtLogin, AccessRefusal> {
         let bounds = JwtLogin::lower_bounds(&issuer.name, claims);
         let matches = bounds.iter().flat_map(|bound| self.logins_with_id_of(bound));
-        let matches = matches
-            .filter(|(login, name)| requested.is_none_or(|requested| requested == *name) && login.is_met_by(claims));
+        let matches = matches.filter(|(login, name)| {
+            requested.is_none_or(|requested| requested == *name) && login.is_met_by(claims)
+        });
         let matches: Vec<_> = matches.collect();
         let names: BTreeSet<_> = matches.iter().map(|(_, name)| *name).collect();
         match matches.first() {
@@ -232,7 +239,7 @@ impl Policy {
             {
                 // The last 10% of the identity limit is reserved for invited identities.
                 let limit = IDENTITIES_MAX.saturating_sub(IDENTITIES_MAX / 10);
-                AccessRefusal::require_room(self.identities().len(), limit, "identities")?;
+                AccessRefusal::require_capacity(self.identities().len(), limit, "identities")?;
                 Ok(Arc::new(Identity::new(*id, name.clone())))
             }
             (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
@@ -260,7 +267,8 @@ impl Policy {
         self.drop_expired_sessions(now);
         let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
         self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
-        let session = Session { groups: groups.clone(), ..Session::new(key, origin, identity.until) };
+        let session =
+            Session { groups: groups.clone(), ..Session::new(key, origin, identity.until) };
         self.open_session(identity, session, *code, now)
     }
 
@@ -272,8 +280,9 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(&Arc<Identity>, &Token), AccessRefusal> {
         let owner = self.owner(&Credential::Token(digest));
-        let denied =
-            |reason: String| Err(RefusalKind::Denied.because(format!("the token {digest} {reason}")));
+        let denied = |reason: String| {
+            Err(RefusalKind::Denied.because(format!("the token {digest} {reason}")))
+        };
         match owner.and_then(|identity| Some((identity, identity.token(digest)?))) {
             None => {
                 denied("is not registered: it was removed, or belongs to another cluster".into())
@@ -333,7 +342,7 @@ impl Policy {
     }
 
     pub(super) fn make_room_for_program(&mut self, now: Timestamp) {
-        let dropped_by = self.dropped_by(now, self.programs.len(), PROGRAM_SESSIONS_MAX);
+        let dropped_by = self.expiry_cutoff(now, self.programs.len(), PROGRAM_SESSIONS_MAX);
         self.programs.make_room(PROGRAM_SESSIONS_MAX, dropped_by);
     }
 
@@ -356,10 +365,11 @@ impl Policy {
         if self.owner(&Credential::Token(token.digest)).is_some() {
             return invalid("this token already exists");
         }
-        let dropped_by = self.dropped_by(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
+        let dropped_by = self.expiry_cutoff(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
         for expired in identity.tokens.extract_if(.., |token| token.until <= dropped_by) {
-            self.programs
-                .remove_of(&identity.name, |session| session.by == SessionOrigin::Token(expired.digest));
+            self.programs.remove_matching(&identity.name, |session| {
+                session.origin == SessionOrigin::Token(expired.digest)
+            });
         }
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
             return Err(RefusalKind::Full.because(format!(

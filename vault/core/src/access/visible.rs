@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use crate::access::{Kind, Rights, Verb};
-use crate::health::Facts;
+use crate::health::HealthFacts;
 use crate::name::{Folded, Named};
 use crate::secret::canary::Failure;
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::service::Service;
 use crate::state::State;
 use crate::state::command::{ObjectKind, Refusal};
@@ -33,7 +33,7 @@ impl Rights {
         state: &'a State,
         class: Class,
         reference: &str,
-    ) -> Result<&'a Arc<Versioned>, Refusal> {
+    ) -> Result<&'a Arc<Secret>, Refusal> {
         self.find(class, state.of_class(class), reference)
     }
 
@@ -53,7 +53,8 @@ impl Rights {
         reference: &str,
     ) -> Result<&'a Arc<T>, Refusal> {
         let kind = kind.into();
-        let is_visible = |object: &T| self.is_root() || self.may(Verb::See, kind, object.folded().as_str());
+        let is_visible =
+            |object: &T| self.is_root() || self.may(Verb::See, kind, object.folded().as_str());
         table.find_among(reference, is_visible).map_err(|error| match error {
             LookupError::NotFound if !self.may(Verb::See, kind, "*") => {
                 self.not_found(kind.into(), reference).into()
@@ -74,7 +75,9 @@ impl Rights {
     ) -> impl Iterator<Item = &'a Arc<T>> {
         self.visible(kind.into()).into_iter().flat_map(move |names| {
             let entries = table.named_from(&Folded::of(names.prefix()), after);
-            entries.take_while(move |(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
+            entries
+                .take_while(move |(name, _)| names.covers(name.as_str()))
+                .map(|(_, object)| object)
         })
     }
 
@@ -106,7 +109,7 @@ impl Rights {
     }
 
     /// Removes objects that the caller may not see from the warnings of `coffer status`.
-    pub fn hide_from(&self, facts: &mut Facts) {
+    pub fn hide_from(&self, facts: &mut HealthFacts) {
         facts.stored_certificates.retain(|certificate| {
             let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
@@ -133,7 +136,8 @@ impl Rights {
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
         let delivery_lists = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
-        for names in [&mut services.crashing, &mut services.short].into_iter().chain(delivery_lists) {
+        for names in [&mut services.crashing, &mut services.short].into_iter().chain(delivery_lists)
+        {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));
         }
         for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {

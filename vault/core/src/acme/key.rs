@@ -91,7 +91,8 @@ impl KeySpec {
             return Err(invalid("--uses must be at least 1"));
         }
         let parse_pattern = |text: &String| {
-            DnsPattern::parse(text).map_err(|error| invalid(format!("invalid --dns {text:?}: {error}")))
+            DnsPattern::parse(text)
+                .map_err(|error| invalid(format!("invalid --dns {text:?}: {error}")))
         };
         let parse_network = |text: &String| {
             Network::parse(text).map_err(|error| invalid(format!("invalid --ip {text:?}: {error}")))
@@ -124,7 +125,7 @@ impl KeySpec {
         self.dns.iter().map(ToString::to_string).chain(networks).collect()
     }
 
-    pub(crate) fn needs(&self) -> impl Iterator<Item = RequiredRight> {
+    pub(crate) fn required_rights(&self) -> impl Iterator<Item = RequiredRight> {
         RequiredRight::to_certify(&self.profile, self.service.as_deref())
     }
 
@@ -143,7 +144,9 @@ impl KeySpec {
             DnsName::parse(&example).is_ok_and(|name| outer.matches(&name))
         };
         let allowed = profile.patterns(&self.variables());
-        self.dns.iter().find(|pattern| !allowed.iter().any(|other| overlaps(other, pattern) || overlaps(pattern, other)))
+        self.dns.iter().find(|pattern| {
+            !allowed.iter().any(|other| overlaps(other, pattern) || overlaps(pattern, other))
+        })
     }
 
     fn variables(&self) -> Variables {
@@ -166,7 +169,9 @@ impl ExternalKey {
                 format_duration(KEY_TTL_MAX_SECS)
             )));
         }
-        let creator = rights.identity().map(|identity| Creator { name: identity.name.clone(), id: identity.id });
+        let creator = rights
+            .identity()
+            .map(|identity| Creator { name: identity.name.clone(), id: identity.id });
         if creator.is_none() && !rights.is_root() {
             return Err(RefusalKind::Denied.because(
 "an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
@@ -180,7 +185,7 @@ impl ExternalKey {
         self.creator.as_ref().is_none_or(|creator| {
             let rights = policy.rights_of_subject(&creator.name, now);
             rights.identity().map(|identity| identity.id) == Some(creator.id)
-                && self.spec.needs().all(|right| rights.binding_for(&right).is_some())
+                && self.spec.required_rights().all(|right| rights.binding_for(&right).is_some())
         })
     }
 
@@ -189,7 +194,10 @@ impl ExternalKey {
         CertificateRequest {
             profile: self.spec.profile.clone(),
             holder: Holder::Acme { key: self.id, account },
-            owner: self.creator.as_ref().map_or_else(String::new, |creator| format!("user {}", creator.name)),
+            owner: self
+                .creator
+                .as_ref()
+                .map_or_else(String::new, |creator| format!("user {}", creator.name)),
             variables: self.spec.variables(),
             names,
             usage: None,

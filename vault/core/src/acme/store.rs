@@ -93,7 +93,7 @@ impl Acme {
     }
 
     pub fn orders_of(&self, account: ObjectId) -> impl Iterator<Item = &Arc<Order>> {
-        let later = self.orders.range((account, ObjectId::LEAST)..).map(|(_, order)| order);
+        let later = self.orders.range((account, ObjectId::MIN)..).map(|(_, order)| order);
         later.take_while(move |order| order.account == account)
     }
 
@@ -222,13 +222,19 @@ impl Acme {
         let creator = key.and_then(|key| key.creator.clone());
         let mut quotas = Vec::from_iter(account.map(|_| Quota::Account(id)));
         quotas.extend(key.map(|key| Quota::Key(key.id)));
-        quotas.extend(creator.into_iter().flat_map(|creator| [Quota::Creator(creator), Quota::Tenants]));
+        quotas.extend(
+            creator.into_iter().flat_map(|creator| [Quota::Creator(creator), Quota::Tenants]),
+        );
         quotas
     }
 }
 
 fn memory_bytes(order: &Order) -> usize {
     // Each name is stored once as text, and once in base64 within the certificate.
-    let lengths = order.contents.identifiers.iter().map(|identifier| identifier.value.len().saturating_mul(3));
+    let lengths = order
+        .contents
+        .identifiers
+        .iter()
+        .map(|identifier| identifier.value.len().saturating_mul(3));
     lengths.flat_map(|bytes| [bytes, IDENTIFIER_BYTES]).fold(ORDER_BYTES, usize::saturating_add)
 }

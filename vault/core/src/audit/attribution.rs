@@ -26,11 +26,15 @@ impl Attribution {
     /// Returns the attribution for a login. It names the new session and, if the credentials match
     /// an identity, that identity.
     pub(crate) fn of_login(policy: &Policy, change: &PolicyChange, now: Timestamp) -> Option<Self> {
-        let (name, key, origin) = if let PolicyChange::Login { session, by: ssh_key, code } = change {
-            let name = policy.identity_for_ssh_key(*ssh_key, *code, now).map(|identity| identity.name.clone());
+        let (name, key, origin) = if let PolicyChange::Login { session, by: ssh_key, code } = change
+        {
+            let name = policy
+                .identity_for_ssh_key(*ssh_key, *code, now)
+                .map(|identity| identity.name.clone());
             (name, *session, SessionOrigin::SshKey(*ssh_key))
         } else if let PolicyChange::TokenLogin { session, token, from, .. } = change {
-            let name = policy.token_owner(*token, *from, now).map(|(identity, _)| identity.name.clone());
+            let name =
+                policy.token_owner(*token, *from, now).map(|(identity, _)| identity.name.clone());
             (name, *session, SessionOrigin::Token(*token))
         } else if let PolicyChange::JwtLogin(entry) = change {
             let name = policy.identity_for_jwt(entry, now).map(|identity| identity.name.clone());
@@ -48,7 +52,9 @@ impl Attribution {
     pub fn of(rights: &Rights, binding: Option<&Binding>, detail: String) -> Option<Self> {
         let is_identified = rights.identity().is_some() || rights.session().is_some();
         (is_identified || binding.is_some() || !detail.is_empty()).then(|| Self {
-            identity: rights.identity().map_or_else(String::new, |identity| identity.name.as_str().into()),
+            identity: rights
+                .identity()
+                .map_or_else(String::new, |identity| identity.name.as_str().into()),
             login: rights.session().map_or_else(String::new, ToString::to_string),
             binding: binding.map_or_else(String::new, Binding::text),
             detail,

@@ -97,7 +97,10 @@ mod tests {
             changed[offset] ^= 1;
             let changed = String::from_utf8(changed).unwrap();
             assert!(Checkpoint::parse(&changed, &key).ok().is_none(), "byte {offset}");
-            assert!(Checkpoint::parse(line.get(..offset).unwrap(), &key).ok().is_none(), "cut at {offset}");
+            assert!(
+                Checkpoint::parse(line.get(..offset).unwrap(), &key).ok().is_none(),
+                "cut at {offset}"
+            );
         }
     }
 }

@@ -90,7 +90,8 @@ impl InstanceSpec {
             return Err(InstanceError::Field("check", "a TTL, or HTTP or TCP with an Interval"));
         }
         // Clients treat these as checks of the whole node, which other tenants may share.
-        if self.checks.iter().any(|check| ["serfHealth", "_node_maintenance"].contains(&&*check.id)) {
+        if self.checks.iter().any(|check| ["serfHealth", "_node_maintenance"].contains(&&*check.id))
+        {
             return Err(InstanceError::Field("CheckID", "an ID that Consul does not reserve"));
         }
         let names = self.checks.iter().map(|check| &check.name);

@@ -89,7 +89,8 @@ impl fmt::Display for Registration {
 impl Owner {
     /// Returns the identity's current rights. A later identity with the same name does not count.
     pub fn rights(&self, policy: &Policy, now: Timestamp) -> Rights {
-        let identity = policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);
+        let identity =
+            policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);
         identity.map(|_| policy.rights_of_subject(&self.name, now)).unwrap_or_default()
     }
 }

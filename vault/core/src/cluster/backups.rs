@@ -78,7 +78,7 @@ impl Schedule {
 
 impl ScheduleChange {
     /// Applies the update, and returns the new schedule or `None` if backups are disabled.
-    pub fn of(self, before: Option<Schedule>) -> Result<Option<Schedule>, ScheduleError> {
+    pub fn apply_to(self, before: Option<Schedule>) -> Result<Option<Schedule>, ScheduleError> {
         if self.every_secs == Some(0) {
             return Ok(None);
         }
@@ -156,7 +156,8 @@ impl Backups {
     pub(crate) fn step(&mut self, now: Timestamp, change: BackupChange) -> bool {
         match change {
             BackupChange::Set(schedule) => {
-                *self = Self { schedule, set_at: now, completed: self.completed, ..Self::default() };
+                *self =
+                    Self { schedule, set_at: now, completed: self.completed, ..Self::default() };
             }
             BackupChange::Request(node) => {
                 if self.schedule.is_none() {
@@ -222,7 +223,9 @@ impl Backups {
         let unresponsive = self.pending.map(|pending| pending.node);
         let last_failed = || self.failed.as_ref().map(|failed| failed.node);
         let failed = unresponsive.or_else(last_failed);
-        let rank = |candidate: &&Candidate| (Some(candidate.node) == failed, candidate.is_leader, candidate.node);
+        let rank = |candidate: &&Candidate| {
+            (Some(candidate.node) == failed, candidate.is_leader, candidate.node)
+        };
         ready.iter().min_by_key(rank).map(|candidate| candidate.node)
     }
 }
@@ -308,7 +311,7 @@ mod tests {
             (keep_more, before, Ok(Some(Schedule { keep: 9, ..schedule(3_600) }))),
         ] {
             let description = format!("{change:?} of {before:?}");
-            assert_eq!(change.of(before), expected, "{description}");
+            assert_eq!(change.apply_to(before), expected, "{description}");
         }
     }
 

@@ -6,27 +6,27 @@ use std::sync::Arc;
 
 use coffer_pki::issued::{self, ChainError, Record, Subject};
 
-use crate::state::Issued;
+use crate::state::IssuedCertificates;
 
 /// Certificate log records, keyed by sequence number.
 pub type Records = BTreeMap<u64, Arc<Record>>;
 
 /// The part of the certificate log that is available on this manager.
 pub struct CertificateLog<'a> {
-    issued: &'a Issued,
-    known: Records,
+    issued: &'a IssuedCertificates,
+    records: Records,
     /// The first record on which the state and the audit log disagree.
     changed: Option<u64>,
 }
 
 impl<'a> CertificateLog<'a> {
     /// Builds the log from only the recent records in the state.
-    pub fn newest(issued: &'a Issued) -> Self {
+    pub fn newest(issued: &'a IssuedCertificates) -> Self {
         Self::with_audit(issued, Records::new())
     }
 
     /// Builds the log from the state plus the records found in the audit log.
-    pub fn with_audit(issued: &'a Issued, mut records: Records) -> Self {
+    pub fn with_audit(issued: &'a IssuedCertificates, mut records: Records) -> Self {
         let recent: Records =
             issued.kept().map(|record| (record.number, Arc::clone(record))).collect();
         let changed = recent
@@ -36,30 +36,31 @@ impl<'a> CertificateLog<'a> {
         records.extend(recent);
         // Ignore records that are newer than this view of the state.
         records.retain(|number, _| *number <= issued.count());
-        Self { issued, known: records, changed }
+        Self { issued, records, changed }
     }
 
     /// Returns whether a page can be served from the available records. It can if there are at
     /// least `limit` records before `end`, or if no records are missing.
     pub fn has_page(&self, end: u64, limit: usize) -> bool {
-        self.known.range(..end).count() >= limit || self.issued.is_whole()
+        self.records.range(..end).count() >= limit || self.issued.is_complete()
     }
 
     /// Returns the last `limit` records before `end`, oldest first. Each comes with a flag that is
     /// true for a cross-signed certificate.
     pub fn page(&self, end: u64, limit: usize) -> impl Iterator<Item = (&Record, bool)> {
-        let older = self.known.range(..end).count().saturating_sub(limit);
-        let page = self.known.range(..end).skip(older);
-        page.map(move |(_, record)| (&**record, self.is_crossing(record)))
+        let older = self.records.range(..end).count().saturating_sub(limit);
+        let page = self.records.range(..end).skip(older);
+        page.map(move |(_, record)| (&**record, self.is_cross_signed(record)))
     }
 
     /// Returns whether a record is a cross-signed certificate. A root certificate is always logged
     /// first, so any later CA certificate with the same key must be cross-signed.
-    fn is_crossing(&self, record: &Record) -> bool {
-        let is_authority = |record: &Record| record.facts.subject == Subject::Authority;
+    fn is_cross_signed(&self, record: &Record) -> bool {
+        let is_authority = |record: &Record| record.summary.subject == Subject::Authority;
         let is_same =
-            |before: &Record| is_authority(before) && before.facts.key == record.facts.key;
-        is_authority(record) && self.known.range(..record.number).any(|(_, before)| is_same(before))
+            |before: &Record| is_authority(before) && before.summary.key == record.summary.key;
+        is_authority(record)
+            && self.records.range(..record.number).any(|(_, before)| is_same(before))
     }
 
     /// Verifies the chain back to the most recent gap, and returns the number of the first verified
@@ -68,7 +69,7 @@ impl<'a> CertificateLog<'a> {
         let count = self.issued.count();
         match self.changed {
             Some(number) => Err(ChainError::Changed { number }),
-            None => issued::verify(unbroken(&self.known, count), count, self.issued.head()),
+            None => issued::verify(unbroken(&self.records, count), count, self.issued.head()),
         }
     }
 }

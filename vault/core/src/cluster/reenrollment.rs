@@ -75,8 +75,11 @@ mod tests {
             node.trust.rejoin_deadline_secs = deadline;
             let result = may_reenroll(&node, resumed_at, now);
             let late_secs = now.saturating_sub(expiry);
-            let expected =
-                if is_allowed { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) };
+            let expected = if is_allowed {
+                Ok(())
+            } else {
+                Err(ReenrollmentExpired { node: node.id, late_secs })
+            };
             assert_eq!(result, expected, "{role:?} {resumed_at} {deadline} {now}");
         }
     }

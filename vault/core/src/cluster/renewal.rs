@@ -12,7 +12,7 @@ pub struct Renewals(BTreeMap<NodeId, (u64, u32)>);
 
 impl Renewals {
     /// Returns whether a node may renew its certificate now.
-    pub fn may(&self, node: NodeId, now_secs: u64) -> bool {
+    pub fn is_allowed(&self, node: NodeId, now_secs: u64) -> bool {
         let recent = self.0.get(&node).filter(|(since, _)| is_recent(*since, now_secs));
         recent.is_none_or(|(_, count)| *count < RENEWALS_MAX)
     }
@@ -39,14 +39,14 @@ mod tests {
         let mut renewals = Renewals::default();
         let node = |n| NodeId::from_entropy([n; 17]);
         let mut granted = 0;
-        while renewals.may(node(1), 100) {
+        while renewals.is_allowed(node(1), 100) {
             renewals.count(node(1), 100);
             granted += 1;
         }
         assert_eq!(granted, RENEWALS_MAX);
-        assert!(renewals.may(node(2), 100));
-        assert!(!renewals.may(node(1), 99 + RENEWALS_WINDOW_SECS));
-        assert!(renewals.may(node(1), 100 + RENEWALS_WINDOW_SECS));
+        assert!(renewals.is_allowed(node(2), 100));
+        assert!(!renewals.is_allowed(node(1), 99 + RENEWALS_WINDOW_SECS));
+        assert!(renewals.is_allowed(node(1), 100 + RENEWALS_WINDOW_SECS));
     }
 
     #[test]
@@ -54,6 +54,6 @@ mod tests {
         let mut renewals = Renewals::default();
         let node = NodeId::from_entropy([1; 17]);
         (0..RENEWALS_MAX).for_each(|_| renewals.count(node, 1_000_000));
-        assert!(renewals.may(node, 100));
+        assert!(renewals.is_allowed(node, 100));
     }
 }

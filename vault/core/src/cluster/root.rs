@@ -30,7 +30,7 @@ pub struct Roots {
     pub last_used: Generation,
     /// The ID of the last rotation. Rolling one back counts as another rotation.
     pub last_rotation: u64,
-    pub change: Option<Box<Change>>,
+    pub change: Option<Box<RootChange>>,
     /// Cross-signed certificates in PEM, newest first. Each is signed by the preceding root CA,
     /// linking the current one back to earlier ones.
     pub links: Vec<String>,
@@ -64,7 +64,7 @@ impl Default for Roots {
 
 /// A rotation in progress, and the new root CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct RootChange {
     pub rotation: Rotation,
     pub options: Options,
     /// The new root CA's generation.
@@ -86,7 +86,7 @@ pub struct Change {
 
 /// The parameters for starting a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Begin {
+pub struct BeginRotation {
     /// The new rotation's ID, which must be the last rotation's ID plus one.
     pub id: u64,
     /// The new root CA's generation, which must be the last used generation plus one. The key is
@@ -106,7 +106,7 @@ pub struct Begin {
 /// A step in a root CA rotation. Each step identifies its rotation and has no effect on any other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RotationStep {
-    Begin(Box<Begin>),
+    Begin(Box<BeginRotation>),
     Enter(u64, Phase),
     /// Asks these nodes to renew their certificates.
     RequestRenewal(u64, Vec<NodeId>),
@@ -129,7 +129,7 @@ pub struct TrustInstructions {
     /// The acknowledgment to send once the bundle is on disk, or `None` if it was already sent.
     pub ack: Option<Ack>,
     /// Whether the node should renew its certificate now.
-    pub is_to_renew: bool,
+    pub should_renew: bool,
 }
 
 /// A reason for rejecting a rotation step.

@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 
 /// A wall clock's time, and this node's steady clock at the same moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reading {
+pub struct ClockReading {
     pub wall: Timestamp,
     pub steady_ns: u64,
 }
@@ -39,7 +39,7 @@ pub struct Times {
 pub struct Stamper {
     era: u32,
     /// The newest timestamp, and when this manager first saw it.
-    last: Reading,
+    last: ClockReading,
     /// Whether the cluster has been seen running. Until then, the age of `last` is unknown.
     has_resumed: bool,
     /// Whether a majority of the clocks is behind the cluster's time.
@@ -47,12 +47,12 @@ pub struct Stamper {
     is_voter: bool,
     other_voters: Vec<u64>,
     /// The other managers' clocks by Raft ID, each with its margin of error.
-    peers: BTreeMap<u64, (Reading, u64)>,
+    peers: BTreeMap<u64, (ClockReading, u64)>,
     /// The first reading after a jump that a lone voter has not followed yet.
-    jump: Option<Reading>,
+    jump: Option<ClockReading>,
 }
 
-impl Reading {
+impl ClockReading {
     /// Returns the time on this clock at a later steady time, unless it has jumped since.
     fn at(self, steady_ns: u64) -> Timestamp {
         self.wall.plus(steady_ns.saturating_sub(self.steady_ns))
@@ -68,7 +68,7 @@ impl Times {
 
 impl Stamper {
     /// Records the era and the timestamp of the newest applied entry.
-    pub fn observe(&mut self, era: u32, applied: Reading) {
+    pub fn observe(&mut self, era: u32, applied: ClockReading) {
         if (era, applied.wall) > (self.era, self.course(applied.steady_ns))
             || self.last.wall == Timestamp::default()
         {
@@ -85,7 +85,7 @@ impl Stamper {
     }
 
     /// Records another manager's clock, which was read within `error_ns` of the steady time.
-    pub fn record_peer(&mut self, raft_id: u64, reading: Reading, error_ns: u64) {
+    pub fn record_peer(&mut self, raft_id: u64, reading: ClockReading, error_ns: u64) {
         self.peers.retain(|_, (other, _)| is_recent(*other, reading.steady_ns));
         self.peers.insert(raft_id, (reading, error_ns));
     }
@@ -96,19 +96,19 @@ impl Stamper {
     }
 
     /// Returns how far another manager's clock is ahead of the local one, if it was read recently.
-    pub fn offset_of(&self, raft_id: u64, local: Reading) -> Option<ClockOffset> {
+    pub fn offset_of(&self, raft_id: u64, local: ClockReading) -> Option<ClockOffset> {
         let (reading, within_ns) = *self.peers.get(&raft_id)?;
         let ahead_ns = reading.at(local.steady_ns).signed_since(local.wall);
         is_recent(reading, local.steady_ns).then_some(ClockOffset { ahead_ns, within_ns })
     }
 
     /// Returns the current times, given the local clocks.
-    pub fn times(&mut self, local: Reading) -> Times {
+    pub fn times(&mut self, local: ClockReading) -> Times {
         let course = self.course(local.steady_ns);
         let mut clocks = self.voters_clocks(local);
         let voters = self.other_voters.len().saturating_add(self.is_voter.into());
         let behind_count = clocks.partition_point(|clock| *clock < course);
-        self.set_slowed(behind_count > voters / 2, Reading { wall: course, ..local });
+        self.set_slowed(behind_count > voters / 2, ClockReading { wall: course, ..local });
         let reached = clocks.iter().rev().nth(voters / 2).copied();
         let target = match reached {
             // No cluster has been created yet, or this manager has not received its state.
@@ -146,7 +146,7 @@ impl Stamper {
         self.last.wall.plus(elapsed_ns.saturating_sub(lost_ns))
     }
 
-    fn set_slowed(&mut self, is_slowed: bool, now: Reading) {
+    fn set_slowed(&mut self, is_slowed: bool, now: ClockReading) {
         if is_slowed != self.is_slowed && self.last.wall != Timestamp::default() {
             self.is_slowed = is_slowed;
             self.last = now;
@@ -154,7 +154,7 @@ impl Stamper {
     }
 
     /// Returns the times on the voters' clocks that are known, earliest first.
-    fn voters_clocks(&self, local: Reading) -> Vec<Timestamp> {
+    fn voters_clocks(&self, local: ClockReading) -> Vec<Timestamp> {
         let peers = self.other_voters.iter().filter_map(|voter| self.peers.get(voter));
         let recent = peers.filter(|(reading, _)| is_recent(*reading, local.steady_ns));
         let mut clocks: Vec<_> = recent.map(|(reading, _)| reading.at(local.steady_ns)).collect();
@@ -165,7 +165,7 @@ impl Stamper {
 
     /// Returns the local time, unless it has just jumped forward. A lone voter has no one to ask, so
     /// it waits to see whether the jump is corrected.
-    fn follow_alone(&mut self, local: Reading, course: Timestamp) -> Option<Timestamp> {
+    fn follow_alone(&mut self, local: ClockReading, course: Timestamp) -> Option<Timestamp> {
         if local.wall.since(course) > STAMP_AHEAD_NS {
             let same_jump = self.jump.filter(|jump| is_near(jump.at(local.steady_ns), local.wall));
             let jump = self.jump.insert(same_jump.unwrap_or(local));
@@ -191,7 +191,7 @@ fn is_near(a: Timestamp, b: Timestamp) -> bool {
     a.distance(b) <= STAMP_AHEAD_NS
 }
 
-fn is_recent(reading: Reading, steady_ns: u64) -> bool {
+fn is_recent(reading: ClockReading, steady_ns: u64) -> bool {
     steady_ns.saturating_sub(reading.steady_ns) < CLOCK_READING_TTL_NS
 }
 

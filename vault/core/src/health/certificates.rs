@@ -1,12 +1,12 @@
 //! Warnings about workload certificates and their CA.
 
-use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, first_of, warning};
-use crate::state::CertificateTroubles;
+use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, truncated_list, warning};
+use crate::state::CertificateProblems;
 use crate::time::approximate;
 
 /// Returns a worker's warning about the services and volumes whose certificates have expired on it.
-pub fn expired_here(holders: &[String]) -> Option<Warning> {
-    let list = first_of(holders, SERVICES_SHOWN);
+pub fn local_expiry_warning(holders: &[String]) -> Option<Warning> {
+    let list = truncated_list(holders, SERVICES_SHOWN);
     (!holders.is_empty()).then(|| {
         warning(
             false,
@@ -18,9 +18,9 @@ pub fn expired_here(holders: &[String]) -> Option<Warning> {
 }
 
 /// Adds the warnings. None is urgent, because the cluster itself does not use these certificates.
-pub(super) fn warn(problems: &CertificateTroubles, warnings: &mut Vec<Warning>) {
+pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) {
     if let Some(first) = problems.failing.first() {
-        let list = first_of(&problems.failing, SERVICES_SHOWN);
+        let list = truncated_list(&problems.failing, SERVICES_SHOWN);
         warnings.push(warning(
             false,
             format!("certificates for these services are not being renewed or reloaded: {list}"),
@@ -29,7 +29,7 @@ pub(super) fn warn(problems: &CertificateTroubles, warnings: &mut Vec<Warning>) 
         ));
     }
     if !problems.unloaded.is_empty() {
-        let list = first_of(&problems.unloaded, SERVICES_SHOWN);
+        let list = truncated_list(&problems.unloaded, SERVICES_SHOWN);
         warnings.push(warning(
             false,
             format!("these services or volumes may still be using an expiring or revoked certificate: {list}"),
@@ -40,7 +40,7 @@ pub(super) fn warn(problems: &CertificateTroubles, warnings: &mut Vec<Warning>) 
     if !problems.cut_off.is_empty() {
         let holders: Vec<_> =
             problems.cut_off.iter().map(|(service, node)| format!("{service} on {node}")).collect();
-        let list = first_of(&holders, SERVICES_SHOWN);
+        let list = truncated_list(&holders, SERVICES_SHOWN);
         warnings.push(warning(
             false,
             format!("these may still be running with an expired certificate, on nodes that are down: {list}"),
@@ -50,7 +50,7 @@ pub(super) fn warn(problems: &CertificateTroubles, warnings: &mut Vec<Warning>) 
     }
     if !problems.overdue.is_empty() {
         let names: Vec<_> = problems.overdue.iter().map(|(_, name)| name.clone()).collect();
-        let list = first_of(&names, CERTIFICATES_SHOWN);
+        let list = truncated_list(&names, CERTIFICATES_SHOWN);
         warnings.push(warning(
             false,
             format!("certificates for these names expire soon and have not been renewed: {list}"),
@@ -71,7 +71,7 @@ pub(super) fn warn(problems: &CertificateTroubles, warnings: &mut Vec<Warning>) 
             Topic::of("workload-ca-expiry"),
         ));
     }
-    if problems.is_ca_known_to_former {
+    if problems.is_ca_exposed {
         warnings.push(warning(
             false,
             "anyone with a former manager's disk can sign certificates for workloads",

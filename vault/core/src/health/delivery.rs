@@ -1,9 +1,9 @@
 //! Warnings about workers that are down, rotated values that have not reached their tasks, and
 //! tasks that are slow to stop.
 
-use super::{Topic, Warning, first_of, warning};
+use super::{Topic, Warning, truncated_list, warning};
 use crate::secret::Class;
-use crate::state::DeliveryTroubles;
+use crate::state::DeliveryProblems;
 use crate::words::quoted;
 
 /// The maximum number of names listed in one warning.
@@ -11,9 +11,9 @@ const NAMES_SHOWN: usize = 10;
 
 /// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
 /// of the managers.
-pub(super) fn warn(problems: &DeliveryTroubles, warnings: &mut Vec<Warning>) {
+pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if !problems.down_workers.is_empty() {
-        let list = first_of(&problems.down_workers, NAMES_SHOWN);
+        let list = truncated_list(&problems.down_workers, NAMES_SHOWN);
         warnings.push(warning(
             false,
             format!("these workers are down and cannot receive rotations: {list}"),
@@ -38,7 +38,7 @@ pub(super) fn warn(problems: &DeliveryTroubles, warnings: &mut Vec<Warning>) {
         ));
     }
     if let Some(first) = problems.slow_to_stop.first() {
-        let list = first_of(&problems.slow_to_stop, NAMES_SHOWN);
+        let list = truncated_list(&problems.slow_to_stop, NAMES_SHOWN);
         warnings.push(warning(
             false,
             format!(
@@ -51,7 +51,7 @@ pub(super) fn warn(problems: &DeliveryTroubles, warnings: &mut Vec<Warning>) {
         ));
     }
     if let Some(first) = problems.failed_restarts.first() {
-        let list = first_of(&problems.failed_restarts, NAMES_SHOWN);
+        let list = truncated_list(&problems.failed_restarts, NAMES_SHOWN);
         warnings.push(warning(
             false,
             format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
@@ -64,7 +64,7 @@ pub(super) fn warn(problems: &DeliveryTroubles, warnings: &mut Vec<Warning>) {
 }
 
 fn objects(objects: &[(Class, String)]) -> String {
-    first_of(&names(objects), NAMES_SHOWN)
+    truncated_list(&names(objects), NAMES_SHOWN)
 }
 
 fn names(objects: &[(Class, String)]) -> Vec<String> {

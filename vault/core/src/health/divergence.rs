@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Facts, ManagerFacts, Topic, Warning, warning};
+use super::{HealthFacts, ManagerFacts, Topic, Warning, warning};
 use crate::node::membership::has_majority;
 
 /// A digest of a manager's state as of one log entry.
@@ -16,7 +16,7 @@ pub struct StateDigest {
 }
 
 /// Warns if the reporting manager has stopped because its log conflicts with the leader's.
-pub(super) fn conflict(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn conflict(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let Some(index) = facts.conflict_index else { return };
     let name = &facts.hostname;
     warnings.push(warning(
@@ -31,7 +31,7 @@ pub(super) fn conflict(facts: &Facts, warnings: &mut Vec<Warning>) {
 }
 
 /// Warns if the managers' states differ at the log index for which most of them have a digest.
-pub(super) fn states(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn states(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let mut rounds = BTreeMap::<_, BTreeMap<&[u8], Vec<&ManagerFacts>>>::new();
     for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
         for StateDigest { index, version, digest } in &manager.digests {

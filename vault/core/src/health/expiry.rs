@@ -1,7 +1,7 @@
 //! Warnings about secrets that have expired or expire soon.
 
 use super::{Topic, Warning, day, warning};
-use crate::state::{ExpiringSecret, ExpiryTroubles};
+use crate::state::{ExpiringSecret, ExpiryProblems};
 
 /// The maximum number of secrets listed in one warning.
 const SECRETS_SHOWN: usize = 10;
@@ -10,10 +10,11 @@ const HINT: &str = "store new values: coffer secret rotate [--expires DATE] NAME
 
 /// Adds the warnings. Neither is urgent, because one team's key must not make the cluster
 /// unhealthy.
-pub(super) fn warn(problems: &ExpiryTroubles, warnings: &mut Vec<Warning>) {
+pub(super) fn warn(problems: &ExpiryProblems, warnings: &mut Vec<Warning>) {
     if !problems.expired.is_empty() {
         let list = with_dates(&problems.expired);
-        let topic = Topic::listing("secrets-expired", problems.expired.iter().map(|secret| &secret.name));
+        let topic =
+            Topic::listing("secrets-expired", problems.expired.iter().map(|secret| &secret.name));
         warnings.push(warning(false, format!("these secrets have expired: {list}"), HINT, topic));
     }
     if !problems.expiring.is_empty() {

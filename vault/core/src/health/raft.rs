@@ -1,11 +1,11 @@
 //! Warnings about the leader, the managers and their roles.
 
-use super::{Facts, NO_LEADER, Topic, Warning, warning};
+use super::{HealthFacts, NO_LEADER, Topic, Warning, warning};
 use crate::limits::{CAUGHT_UP_ENTRIES, STUCK_MS};
-use crate::node::membership::{MembershipView, Obstacle};
+use crate::node::membership::{Blocker, MembershipView};
 use crate::node::peer_set::Exclusion;
 
-pub(super) fn consensus(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.conflict_index.is_some() && facts.exclusion.is_none() {
         // The conflict has its own warning, and explains why this manager sees no leader.
         return;
@@ -77,7 +77,7 @@ fn missing(hostnames: &[String]) -> String {
     }
 }
 
-pub(super) fn managers(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     // A manager with a conflict reports that itself. Demoting it at once would erase its data.
     for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
@@ -137,7 +137,7 @@ pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Wa
     for record in &membership_view.records {
         let name = &record.name;
         let id = record.id;
-        if let Some(blocker) = membership_view.role_obstacle(record) {
+        if let Some(blocker) = membership_view.role_blocker(record) {
             let (change, undo) = match record.seat.demotion {
                 Some(_) => ("demotion", "promote"),
                 None => ("promotion", "demote"),
@@ -149,7 +149,7 @@ pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Wa
                 Topic::on("role-change", name),
             ));
         }
-        if let Some(blocker @ Obstacle::Voters(_)) = membership_view.key_obstacle(record) {
+        if let Some(blocker @ Blocker::Voters(_)) = membership_view.key_blocker(record) {
             warnings.push(warning(
                 false,
                 format!("manager {name} still uses its old peer key: {blocker}"),
@@ -170,7 +170,7 @@ pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Wa
 
 /// Returns a hint to unlock the managers, or an empty string if autolock is off. The hint is needed
 /// because a locked manager appears to be down.
-fn unlock_hint(facts: &Facts, managers: &str) -> String {
+fn unlock_hint(facts: &HealthFacts, managers: &str) -> String {
     if facts.has_autolock {
         format!("{managers} may be locked: run coffer cluster unlock there. Otherwise ")
     } else {
@@ -178,7 +178,7 @@ fn unlock_hint(facts: &Facts, managers: &str) -> String {
     }
 }
 
-pub(super) fn unlock_key(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn unlock_key(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.is_unlock_key_pending {
         warnings.push(warning(
             false,

@@ -11,9 +11,9 @@ const SCHEDULES_SHOWN: usize = 10;
 
 impl State {
     /// Returns each secret whose schedule is stuck or has failed, with the reason.
-    pub fn rotation_troubles(&self) -> Vec<(SecretName, Failure)> {
+    pub fn rotation_failures(&self) -> Vec<(SecretName, Failure)> {
         let failures = self.scheduled().filter_map(|secret| {
-            let failure = secret.rotation()?.trouble.clone()?;
+            let failure = secret.rotation()?.failure.clone()?;
             Some((secret.name.clone(), failure))
         });
         failures.collect()

@@ -4,7 +4,7 @@ use super::*;
 use crate::cluster::backups::{FailedBackup, Schedule};
 use crate::limits::CAUGHT_UP_ENTRIES;
 
-fn healthy() -> Facts {
+fn healthy() -> HealthFacts {
     let manager = |name: &str| ManagerFacts {
         hostname: name.into(),
         is_voter: true,
@@ -16,7 +16,7 @@ fn healthy() -> Facts {
         clock: Some(ClockOffset::default()),
         ..ManagerFacts::default()
     };
-    Facts {
+    HealthFacts {
         now_secs: 3_600,
         time: TimeFacts { now: Timestamp::from_secs(3_600), ..TimeFacts::default() },
         conflict_index: None,
@@ -24,8 +24,8 @@ fn healthy() -> Facts {
         has_leader: true,
         has_failed_read: false,
         rotations: Vec::new(),
-        delivery: DeliveryTroubles::default(),
-        certificates: CertificateTroubles::default(),
+        delivery: DeliveryProblems::default(),
+        certificates: CertificateProblems::default(),
         missing: Vec::new(),
         exclusion: None,
         dispute: None,
@@ -44,8 +44,8 @@ fn healthy() -> Facts {
         unlock: unlock::UnlockFacts::default(),
         founded_secs: u64::MAX,
         forged: None,
-        is_root_known_to_former: false,
-        is_api_root_known_to_former: false,
+        is_root_key_exposed: false,
+        is_api_root_key_exposed: false,
         backups: Backups::default(),
         webhook: DeliveryStatus::default(),
         silent_engines: vec![],
@@ -53,18 +53,18 @@ fn healthy() -> Facts {
         audit_findings: Vec::new(),
         audit_sinks: Vec::new(),
         stored_certificates: Vec::new(),
-        expiry: ExpiryTroubles::default(),
-        services: ServiceTroubles::default(),
+        expiry: ExpiryProblems::default(),
+        services: ServiceProblems::default(),
         peer_warnings: Vec::new(),
     }
 }
 
-fn away(ms: i64) -> ClockOffset {
+fn offset_ms(ms: i64) -> ClockOffset {
     ClockOffset { ahead_ns: ms * 1_000_000, within_ns: 500 }
 }
 
-fn all_but_first_ahead(facts: &mut Facts) {
-    facts.managers.iter_mut().skip(1).for_each(|manager| manager.clock = Some(away(20_000)));
+fn all_but_first_ahead(facts: &mut HealthFacts) {
+    facts.managers.iter_mut().skip(1).for_each(|manager| manager.clock = Some(offset_ms(20_000)));
 }
 
 fn never_made() -> Backups {
@@ -79,17 +79,17 @@ fn just_failed() -> Backups {
     Backups { failed: Some(failed), ..Backups::default() }
 }
 
-fn without_two(facts: &mut Facts) {
+fn without_two(facts: &mut HealthFacts) {
     (facts.has_leader, facts.missing) = (false, vec!["b".into(), "c".into()]);
 }
 
-fn left_behind(facts: &mut Facts) {
+fn left_behind(facts: &mut HealthFacts) {
     facts.has_leader = false;
     facts.exclusion = Some(Exclusion::Superseded("10.0.0.1:2377".into()));
 }
 
-fn one_other_ahead(facts: &mut Facts) {
-    (facts.managers[1].clock, facts.managers[2].clock) = (Some(away(20_000)), None);
+fn one_other_ahead(facts: &mut HealthFacts) {
+    (facts.managers[1].clock, facts.managers[2].clock) = (Some(offset_ms(20_000)), None);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn healthy_cluster_has_no_warnings() {
 
 #[test]
 fn each_problem_has_a_warning_and_a_hint() {
-    type Change = fn(&mut Facts);
+    type Change = fn(&mut HealthFacts);
     let rows: [(Change, bool, &str); 28] = [
         (|facts| facts.has_failed_read = true, true, "cannot serve reads"),
         (|facts| facts.has_leader = false, true, "no leader: "),
@@ -136,15 +136,15 @@ fn each_problem_has_a_warning_and_a_hint() {
         (|facts| facts.managers[0].certificate_expiry_secs = 0, true, "a has expired"),
         (|facts| facts.root_expiry_secs = 90_000, false, "root certificate expires in 24 hours"),
         (|facts| facts.root_expiry_secs = 3_600, true, "root certificate has expired"),
-        (|facts| facts.is_root_known_to_former = true, false, "still holds the CA's key"),
+        (|facts| facts.is_root_key_exposed = true, false, "still holds the CA's key"),
         (|facts| facts.is_rotating = true, false, "re-encrypted"),
         (
-            |facts| facts.managers[1].clock = Some(away(1_500)),
+            |facts| facts.managers[1].clock = Some(offset_ms(1_500)),
             false,
             "b is 1.5 s ahead of the others'",
         ),
         (
-            |facts| facts.managers[2].clock = Some(away(-11_000)),
+            |facts| facts.managers[2].clock = Some(offset_ms(-11_000)),
             true,
             "c is 11.0 s behind the others'",
         ),
@@ -153,7 +153,7 @@ fn each_problem_has_a_warning_and_a_hint() {
         (|facts| facts.backups = never_made(), true, "is 50 minutes late"),
         (|facts| facts.backups = just_failed(), false, "(1 in a row): no room"),
         (one_other_ahead, true, "managers a and b are 20.0 s apart"),
-        (|facts| facts.api.trouble = Some("no PEM".into()), false, "--tls-key files: no PEM"),
+        (|facts| facts.api.tls_problem = Some("no PEM".into()), false, "--tls-key files: no PEM"),
         (
             |facts| facts.api.without_purpose = ["w", "x", "y", "z"].map(str::to_owned).into(),
             false,
@@ -173,13 +173,14 @@ fn each_problem_has_a_warning_and_a_hint() {
 
 #[test]
 fn warnings_start_exactly_at_their_thresholds() {
-    type Change = fn(&mut Facts, u64);
-    let set_lag = |facts: &mut Facts, entries| facts.last_index = 100 + entries;
-    let set_clock = |facts: &mut Facts, ns| {
+    type Change = fn(&mut HealthFacts, u64);
+    let set_lag = |facts: &mut HealthFacts, entries| facts.last_index = 100 + entries;
+    let set_clock = |facts: &mut HealthFacts, ns| {
         let ahead_ns = i64::try_from(ns).unwrap();
         facts.managers[1].clock = Some(ClockOffset { ahead_ns, within_ns: 0 });
     };
-    let set_expiry = |facts: &mut Facts, secs| facts.managers[0].certificate_expiry_secs = secs;
+    let set_expiry =
+        |facts: &mut HealthFacts, secs| facts.managers[0].certificate_expiry_secs = secs;
     // Each row has the last healthy value and the first unhealthy one.
     let rows: [(Change, u64, u64, &str); 7] = [
         (
@@ -213,7 +214,10 @@ fn warnings_start_exactly_at_their_thresholds() {
         };
         assert_eq!(warnings_at(last_good), [], "{text}");
         let actual = warnings_at(first_bad);
-        assert!(actual.first().is_some_and(|warning| warning.text.contains(text)), "{text}: {actual:?}");
+        assert!(
+            actual.first().is_some_and(|warning| warning.text.contains(text)),
+            "{text}: {actual:?}"
+        );
     }
     for (ns, is_urgent) in [(CLOCK_BAD_NS - 1, false), (CLOCK_BAD_NS, true)] {
         let mut facts = healthy();
@@ -239,7 +243,7 @@ fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
         ([0, 40], 30, false),
         ([0, 40], 31, true),
     ] {
-        let mut facts = Facts { now_secs: today * 86_400, ..healthy() };
+        let mut facts = HealthFacts { now_secs: today * 86_400, ..healthy() };
         facts.stored_certificates = vec![stored("secret web-tls", days)];
         let mut actual = Vec::new();
         stored_certificates(&facts, &mut actual);
@@ -250,7 +254,7 @@ fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
 
 #[test]
 fn stored_certificates_are_listed_by_expiry() {
-    let mut facts = Facts { now_secs: 100 * 86_400, ..healthy() };
+    let mut facts = HealthFacts { now_secs: 100 * 86_400, ..healthy() };
     facts.stored_certificates = vec![
         stored("secret b", [0, 101]),
         stored("config a", [0, 99]),
@@ -268,12 +272,13 @@ fn stored_certificates_are_listed_by_expiry() {
 
 #[test]
 fn local_warnings_appear_once_on_every_manager() {
-    let mut full = Facts { disk_free: 1, memory_used: 100, ..healthy() };
-    let local = own_warnings(&full);
+    let mut full = HealthFacts { disk_free: 1, memory_used: 100, ..healthy() };
+    let local = local_warnings(&full);
     assert_eq!(local.len(), 2, "{local:?}");
-    let other = Facts { hostname: "b".into(), memory_used: 100, peer_warnings: local, ..healthy() };
+    let other =
+        HealthFacts { hostname: "b".into(), memory_used: 100, peer_warnings: local, ..healthy() };
     assert_eq!(warnings(&full), warnings(&other));
-    full.peer_warnings = own_warnings(&other);
+    full.peer_warnings = local_warnings(&other);
     assert_eq!(warnings(&full), warnings(&other));
 }
 
@@ -310,14 +315,15 @@ fn missing_backup_schedule_warns_after_a_day() {
         (NO_BACKUPS_WARN_SECS * 9, false, true),
         (NO_BACKUPS_WARN_SECS * 9, true, false),
     ] {
-        let mut facts = Facts { now_secs: 10 * 86_400, ..healthy() };
+        let mut facts = HealthFacts { now_secs: 10 * 86_400, ..healthy() };
         facts.time.now = Timestamp::from_secs(facts.now_secs);
         facts.founded_secs = facts.now_secs - age_secs;
         if is_scheduled {
             facts.backups = never_made();
         }
         let warnings = warnings(&facts);
-        let backup_warning = warnings.iter().find(|warning| warning.text.contains("no backups are scheduled"));
+        let backup_warning =
+            warnings.iter().find(|warning| warning.text.contains("no backups are scheduled"));
         assert_eq!(backup_warning.is_some(), expected, "{age_secs}, {is_scheduled}");
         assert!(backup_warning.is_none_or(|warning| !warning.is_urgent && warning.hint.contains("--backup-every")));
     }
@@ -340,11 +346,11 @@ fn short_lived_certificate_does_not_warn_before_renewal() {
 fn hint_suggests_unlocking_first_when_autolock_is_on() {
     let mut silent = healthy();
     silent.managers[1].silent_ms = Some(MANAGER_SILENT_MS);
-    let leaderless = Facts { has_leader: false, ..healthy() };
+    let leaderless = HealthFacts { has_leader: false, ..healthy() };
     for (facts, managers) in [(silent, "b"), (leaderless, "each manager that restarted")] {
         let base_hint = warnings(&facts).remove(0).hint;
         assert!(!base_hint.contains("unlock"), "{base_hint}");
-        let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).hint;
+        let hint = warnings(&HealthFacts { has_autolock: true, ..facts }).remove(0).hint;
         let prefix = format!("{managers} may be locked: run coffer cluster unlock there");
         assert_eq!(hint, format!("{prefix}. Otherwise {base_hint}"));
     }
@@ -362,7 +368,8 @@ fn voter_unreachable_from_two_managers_is_down_immediately() {
         let other = &mut facts.managers[1];
         (other.has_missed_call, other.matched) = (has_missed_call, matched);
         other.silent_ms = Some(silent_ms);
-        let is_named = warnings(&facts).iter().any(|warning| warning.text == "manager b is unreachable");
+        let is_named =
+            warnings(&facts).iter().any(|warning| warning.text == "manager b is unreachable");
         assert_eq!(is_named, is_down, "{has_missed_call} {matched:?} {silent_ms}");
     }
 }
@@ -415,7 +422,10 @@ fn differing_manager_is_named_if_a_majority_agrees() {
         let actual = warnings(&facts);
         assert_eq!(actual.len(), usize::from(expected.is_some()), "{actual:?}");
         assert!(
-            actual.iter().zip(expected).all(|(warning, text)| warning.is_urgent && warning.text.starts_with(text))
+            actual
+                .iter()
+                .zip(expected)
+                .all(|(warning, text)| warning.is_urgent && warning.text.starts_with(text))
         );
     }
 }

@@ -136,8 +136,12 @@ impl Timeline {
     fn add_services(&mut self, state: &State, rights: &Rights) {
         for service in state.services().iter() {
             let mut grants: BTreeMap<_, (BTreeMap<_, _>, bool)> = BTreeMap::new();
-            let certificates = state.task_certificates(service).filter_map(|certificate| Some((certificate.record?, certificate)));
-            for (record, certificate) in certificates.filter(|(record, _)| rights.sees_certificate(record)) {
+            let certificates = state
+                .task_certificates(service)
+                .filter_map(|certificate| Some((certificate.record?, certificate)));
+            for (record, certificate) in
+                certificates.filter(|(record, _)| rights.sees_certificate(record))
+            {
                 let (records, is_failing) = grants.entry(&certificate.grant.target).or_default();
                 records.insert(record.position(), record);
                 *is_failing |= record.is_overdue(self.now_secs)
@@ -149,7 +153,7 @@ impl Timeline {
                 self.entries.extend(records.values().next().map(|first| TimelineEntry {
                     needs_attention,
                     count: records.len(),
-                    ..of_record("service", first, &format!("{noun} {}", service.spec.name))
+                    ..record_entry("service", first, &format!("{noun} {}", service.spec.name))
                 }));
             }
         }
@@ -180,7 +184,7 @@ impl Timeline {
         for (kind, records) in [("acme", acme), ("issued", manual)] {
             self.entries.extend(records.into_values().map(|record| TimelineEntry {
                 needs_attention: record.is_overdue(self.now_secs),
-                ..of_record(kind, record, &record.request.holder_name())
+                ..record_entry(kind, record, &record.request.holder_name())
             }));
         }
     }
@@ -202,7 +206,7 @@ fn entry(kind: &'static str, name: &str, holder: &str, validity: Validity) -> Ti
     }
 }
 
-fn of_record(kind: &'static str, record: &Record, holder: &str) -> TimelineEntry {
+fn record_entry(kind: &'static str, record: &Record, holder: &str) -> TimelineEntry {
     let name = record.request.names.first();
     let name = name.map_or_else(|| record.serial.to_string(), ToString::to_string);
     let validity =

@@ -1,23 +1,23 @@
 //! Warnings about managers that cannot unlock themselves.
 
-use super::{Facts, Topic, Warning, warning};
+use super::{HealthFacts, Topic, Warning, warning};
 
 /// Facts about the managers' unlock commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnlockFacts {
     pub has_command: bool,
     /// Why this manager's command would not unlock its disk.
-    pub trouble: Option<String>,
+    pub problem: Option<String>,
     /// Whether any other reachable manager has a command.
     pub has_peer_with_command: bool,
     /// The hostnames of the other reachable managers that have none.
     pub peers_without_command: Vec<String>,
 }
 
-impl Facts {
+impl HealthFacts {
     /// Returns whether this manager is expected to unlock itself after a restart, but would not.
     pub fn would_stay_locked(&self) -> bool {
-        self.unlock.trouble.is_some() || self.expects_commands() && !self.unlock.has_command
+        self.unlock.problem.is_some() || self.expects_commands() && !self.unlock.has_command
     }
 
     /// Returns whether every manager should have an unlock command. If none has one, the operator
@@ -41,8 +41,8 @@ pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
     warnings
 }
 
-pub(super) fn own_command(facts: &Facts, warnings: &mut Vec<Warning>) {
-    if let Some(problem) = &facts.unlock.trouble {
+pub(super) fn local_command(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    if let Some(problem) = &facts.unlock.problem {
         let name = &facts.hostname;
         warnings.push(warning(
             false,
@@ -53,7 +53,7 @@ pub(super) fn own_command(facts: &Facts, warnings: &mut Vec<Warning>) {
     }
 }
 
-pub(super) fn missing_commands(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn missing_commands(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if !facts.expects_commands() {
         return;
     }

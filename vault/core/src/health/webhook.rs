@@ -1,11 +1,11 @@
 //! Warnings about notifications that do not reach the webhook.
 
-use super::{Facts, Topic, Warning, raft, warning};
+use super::{HealthFacts, Topic, Warning, raft, warning};
 
 /// How long the warning about dropped notifications lasts.
 const DROPPED_WARN_SECS: u64 = 86_400;
 
-pub(super) fn warn(facts: &Facts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let status = &facts.webhook;
     if let Some(failure) = &status.failure {
         warnings.push(warning(
@@ -27,7 +27,7 @@ pub(super) fn warn(facts: &Facts, warnings: &mut Vec<Warning>) {
 }
 
 /// Returns the warning that explains why this manager has no leader, if it has none.
-pub(crate) fn leaderless_warnings(facts: &Facts) -> Vec<Warning> {
+pub(crate) fn leaderless_warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     if !facts.has_leader {
         raft::consensus(facts, &mut warnings);

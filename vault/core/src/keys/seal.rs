@@ -109,7 +109,7 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds of values that are stored in the cluster record.
-    pub const OWN: [Self; 8] = [
+    pub const IN_CLUSTER_RECORD: [Self; 8] = [
         Self::RootKey,
         Self::WorkerToken,
         Self::ManagerToken,
@@ -230,7 +230,7 @@ fn encrypt(
     text: &mut [u8],
 ) -> [u8; TAG_BYTES] {
     let aad = context.associated_data(key.epoch);
-    let (cipher, nonce) = extend(key, nonce);
+    let (cipher, nonce) = derive_subkey(key, nonce);
     let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(aad), text);
     let tag = tag.expect("a value is far below the cipher's limit of 256 GiB");
     tag.as_ref().try_into().expect("Poly1305's tag has 16 bytes")
@@ -241,7 +241,7 @@ fn encrypt(
 ///
 /// `ring` runs the inner ChaCha20-Poly1305 several times faster than `chacha20poly1305`, but wipes
 /// nothing, so call `wipe_stack` afterward.
-fn extend(key: DataKey<'_>, nonce: [u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
+fn derive_subkey(key: DataKey<'_>, nonce: [u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
     let (first, rest) = nonce.split_first_chunk::<16>().expect("a nonce has 24 bytes");
     let subkey = hchacha::<R20>(key.bytes.into(), first.into());
     let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("the subkey has 32 bytes");
@@ -288,7 +288,7 @@ fn decrypt(
     text: &mut [u8],
 ) -> bool {
     let aad = context.associated_data(key.epoch);
-    let (cipher, nonce) = extend(key, nonce);
+    let (cipher, nonce) = derive_subkey(key, nonce);
     cipher.open_in_place_separate_tag(nonce, Aad::from(aad), tag.into(), text, 0..).is_ok()
 }
 
@@ -441,8 +441,9 @@ mod tests {
             Kind::Webhook,
         ];
         assert_eq!(kinds.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
-        let cluster_kinds = kinds.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
-        assert!(cluster_kinds.eq(Kind::OWN));
+        let cluster_kinds =
+            kinds.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
+        assert!(cluster_kinds.eq(Kind::IN_CLUSTER_RECORD));
     }
 
     #[test]

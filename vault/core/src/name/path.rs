@@ -70,8 +70,14 @@ mod tests {
                 assert_eq!(SecretName::parse(path), Err(NameError::Path(error)), "{path:?}");
             }
         };
-        assert_refused(PathError::NotNormalized, &["/", "/a", "a/", "a//b", "a/./b", "a/..", "../a"]);
-        assert_refused(PathError::Character, &["a/*", "a/%2e", "a/b\\c", "a/\n", "a/ b", "a /b", "a/'"]);
+        assert_refused(
+            PathError::NotNormalized,
+            &["/", "/a", "a/", "a//b", "a/./b", "a/..", "../a"],
+        );
+        assert_refused(
+            PathError::Character,
+            &["a/*", "a/%2e", "a/b\\c", "a/\n", "a/ b", "a /b", "a/'"],
+        );
         assert_refused(PathError::Character, &["a/\0", "a/\u{202e}b", "a/b\u{3164}"]);
         assert_refused(PathError::TooLong, &[&format!("{longest}a")]);
         assert_refused(PathError::SegmentTooLong, &[&format!("{widest}b")]);

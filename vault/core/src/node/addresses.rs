@@ -116,7 +116,8 @@ mod tests {
     /// Addresses 1 and 2 are managers, 3 is a worker, and 9 is unknown.
     fn known() -> KnownAddresses {
         let mut addresses = KnownAddresses::default();
-        addresses.record(["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter());
+        addresses
+            .record(["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter());
         addresses.prove(address(3));
         addresses
     }

@@ -63,7 +63,7 @@ pub struct Share {
     /// The limit across all keys.
     pub total: usize,
     /// The limit for each key.
-    pub each: usize,
+    pub per_key: usize,
 }
 
 /// The occupied slots, each with a handle for closing its connection.
@@ -94,7 +94,7 @@ impl<T> SlotTable<T> {
         let connections = self.by_key.entry(key).or_default();
         connections.push_back((number, connection));
         self.taken = self.taken.saturating_add(1);
-        let evicted_key = if connections.len() > self.share.each {
+        let evicted_key = if connections.len() > self.share.per_key {
             Some(key)
         } else if self.taken > self.share.total {
             self.fullest()
@@ -105,7 +105,7 @@ impl<T> SlotTable<T> {
     }
 
     /// Releases a slot. Does nothing if its connection was already evicted.
-    pub fn leave(&mut self, key: LimitKey, number: u64) {
+    pub fn release(&mut self, key: LimitKey, number: u64) {
         self.remove(key, Some(number));
     }
 
@@ -145,7 +145,7 @@ mod tests {
     /// Opens a connection from each address in turn, and returns the indexes of the evicted ones in
     /// order.
     fn closed(total: usize, per_key: usize, sources: &[u8]) -> Vec<usize> {
-        let mut slots = SlotTable::new(Share { total, each: per_key });
+        let mut slots = SlotTable::new(Share { total, per_key });
         let connect = |(number, n): (usize, &u8)| slots.take(address(*n), number).1;
         let closed = sources.iter().enumerate().filter_map(connect).collect();
         assert!(slots.taken() <= total, "{sources:?}");
@@ -190,10 +190,10 @@ mod tests {
 
     #[test]
     fn released_slot_is_freed_exactly_once() {
-        let mut slots = SlotTable::new(Share { total: 2, each: 2 });
+        let mut slots = SlotTable::new(Share { total: 2, per_key: 2 });
         let (first, _) = slots.take(address(1), 'a');
         let (second, _) = slots.take(address(1), 'b');
-        slots.leave(address(1), second);
+        slots.release(address(1), second);
         assert_eq!(slots.take(address(2), 'c').1, None);
         assert_eq!(
             slots.take(address(2), 'd').1,
@@ -201,8 +201,8 @@ mod tests {
             "the first address has fewer connections"
         );
         assert_eq!(slots.take(address(2), 'e').1, Some('d'));
-        slots.leave(address(1), first);
-        slots.leave(address(1), first);
+        slots.release(address(1), first);
+        slots.release(address(1), first);
         assert_eq!(slots.taken(), 1);
     }
 

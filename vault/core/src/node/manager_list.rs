@@ -40,7 +40,8 @@ impl ListedManager {
 /// Returns how many other managers list a node as a manager, and how many do not.
 fn votes(subject: NodeId, statements: &[Statement]) -> (usize, usize) {
     let others = statements.iter().filter(|statement| statement.from != subject);
-    let lists_subject = |statement: &&Statement| statement.managers.iter().any(|manager| manager.id == subject);
+    let lists_subject =
+        |statement: &&Statement| statement.managers.iter().any(|manager| manager.id == subject);
     let (confirmations, denials): (Vec<_>, Vec<_>) = others.partition(lists_subject);
     (confirmations.len(), denials.len())
 }
@@ -62,9 +63,12 @@ fn entry<'a>(
     statements: &'a [Statement],
 ) -> Option<&'a ListedManager> {
     let from_subject = statements.iter().filter(|statement| statement.from == subject);
-    let others =
-        statements.iter().filter(|statement| statement.from != subject && is_confirmed(statement.from, known_ids, statements));
-    from_subject.chain(others).find_map(|statement| statement.managers.iter().find(|manager| manager.id == subject))
+    let others = statements.iter().filter(|statement| {
+        statement.from != subject && is_confirmed(statement.from, known_ids, statements)
+    });
+    from_subject
+        .chain(others)
+        .find_map(|statement| statement.managers.iter().find(|manager| manager.id == subject))
 }
 
 /// Returns the managers that the responses confirm. The responses must all come from known
@@ -89,7 +93,7 @@ pub struct TrustedManagers {
 impl TrustedManagers {
     /// Returns all managers that may be queried. If a manager is in both lists, its entry in
     /// `electors` is used, because that list is harder to tamper with.
-    pub fn known(&self) -> Vec<ListedManager> {
+    pub fn candidates(&self) -> Vec<ListedManager> {
         let mut by_id: BTreeMap<NodeId, ListedManager> = BTreeMap::new();
         for manager in self.electors.iter().chain(&self.managers) {
             by_id.entry(manager.id).or_insert_with(|| manager.clone());
@@ -106,14 +110,15 @@ impl TrustedManagers {
             return Self { managers: first.managers.clone(), electors: first.managers.clone() };
         }
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|manager| manager.id).collect();
-        let from_electors: Vec<_> = statements.iter().filter(|statement| electors.contains(&statement.from)).collect();
+        let from_electors: Vec<_> =
+            statements.iter().filter(|statement| electors.contains(&statement.from)).collect();
         // If none of the electors responded, fall back to the responses of managers that were added
         // after the electors were last updated.
         let counted: Vec<Statement> = match from_electors.len() {
             0 => statements.to_vec(),
             _ => from_electors.iter().copied().cloned().collect(),
         };
-        let known_ids = self.known().iter().map(|manager| manager.id).collect();
+        let known_ids = self.candidates().iter().map(|manager| manager.id).collect();
         let managers = confirmed(&known_ids, &counted);
         if counted.is_empty() {
             return self;

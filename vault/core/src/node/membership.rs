@@ -67,7 +67,7 @@ pub enum MembershipStep {
 
 /// The reason that a role change or peer key change has not finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum Blocker {
     #[error("the node has not started as a manager yet; run coffer status on that node")]
     NotAdmitted,
     #[error(
@@ -105,24 +105,25 @@ impl MembershipView {
     }
 
     /// Returns why a manager does not have its desired role yet, or `None` if it does.
-    pub fn role_obstacle(&self, record: &RecordedManager) -> Option<Obstacle> {
+    pub fn role_blocker(&self, record: &RecordedManager) -> Option<Blocker> {
         let is_settled = self.next_voters.is_none() && record.seat.demotion.is_none();
         let blocker = match (self.member(record.raft_id), record.seat.demotion) {
             (Some(member), _) if member.is_voter && is_settled => return None,
-            (Some(member), Some(_)) if member.is_voter => self.removal_obstacle(member),
-            (Some(member), None) if !member.is_voter => self.vote_obstacle(member),
-            (None, None) if record.seat.peer_key.is_none() => Some(Obstacle::NotAdmitted),
-            (None, None) => Some(Obstacle::Unreachable(record.addr.clone())),
+            (Some(member), Some(_)) if member.is_voter => self.removal_blocker(member),
+            (Some(member), None) if !member.is_voter => self.vote_blocker(member),
+            (None, None) if record.seat.peer_key.is_none() => Some(Blocker::NotAdmitted),
+            (None, None) => Some(Blocker::Unreachable(record.addr.clone())),
             (Some(_) | None, _) => None,
         };
-        blocker.or(Some(Obstacle::Committing))
+        blocker.or(Some(Blocker::Committing))
     }
 
     /// Returns the unresponsive voters that keep a manager from using its next peer key.
-    pub fn key_obstacle(&self, record: &RecordedManager) -> Option<Obstacle> {
+    pub fn key_blocker(&self, record: &RecordedManager) -> Option<Blocker> {
         let is_waiting = record.seat.next_key.is_some() && !record.seat.is_next_key_known;
-        let blocking = self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
-        self.named(blocking).filter(|_| is_waiting)
+        let blocking =
+            self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
+        self.blocked_by(blocking).filter(|_| is_waiting)
     }
 
     /// Returns whether a manager is down and would still accept a peer that has since been removed.
@@ -135,7 +136,7 @@ impl MembershipView {
         let Some(member) = self.member(record.raft_id) else {
             return record.seat.peer_key.map(|_| MembershipStep::AddLearner(record.clone()));
         };
-        let is_ready = !member.is_voter && self.vote_obstacle(member).is_none();
+        let is_ready = !member.is_voter && self.vote_blocker(member).is_none();
         let voters = self.voters().chain([member]).map(|voter| voter.raft_id);
         is_ready.then(|| MembershipStep::SetVoters(voters.collect()))
     }
@@ -143,7 +144,7 @@ impl MembershipView {
     fn demotion_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
         let member = self.member(record.raft_id);
-        if member.is_some_and(|member| member.is_voter && self.removal_obstacle(member).is_some()) {
+        if member.is_some_and(|member| member.is_voter && self.removal_blocker(member).is_some()) {
             return None;
         }
         Some(match member {
@@ -178,49 +179,53 @@ impl MembershipView {
         removal_index.map(|index| change(SeatChange::SeeRemoval(index)))
     }
 
-    fn vote_obstacle(&self, learner: &Member) -> Option<Obstacle> {
+    fn vote_blocker(&self, learner: &Member) -> Option<Blocker> {
         if !learner.is_responsive {
-            return Some(Obstacle::Unreachable(learner.addr.clone()));
+            return Some(Blocker::Unreachable(learner.addr.clone()));
         }
         if !self.is_current(learner) || !self.is_useful(learner) {
             let lag = self.last_index.saturating_sub(learner.matched.unwrap_or(0));
-            return Some(Obstacle::Behind(lag));
+            return Some(Blocker::Behind(lag));
         }
         if !self.voters().all(|voter| self.is_current(voter)) {
-            let blocking = self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
-            return self.named(blocking).or(Some(Obstacle::Committing));
+            let blocking =
+                self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
+            return self.blocked_by(blocking).or(Some(Blocker::Committing));
         }
-        self.quorum_obstacle(&self.voters().chain([learner]).collect::<Vec<_>>())
+        self.quorum_blocker(&self.voters().chain([learner]).collect::<Vec<_>>())
     }
 
-    fn removal_obstacle(&self, voter: &Member) -> Option<Obstacle> {
+    fn removal_blocker(&self, voter: &Member) -> Option<Blocker> {
         let others: Vec<_> = self.others(voter).collect();
         let is_staying = |member: &&Member| {
             self.record(member.raft_id).is_some_and(|record| record.seat.demotion.is_none())
         };
         // The leader needs a successor that is not being demoted. Otherwise, two demoted managers
         // would pass leadership back and forth.
-        let has_successor = others.iter().any(|member| is_staying(member) && self.is_useful(member));
+        let has_successor =
+            others.iter().any(|member| is_staying(member) && self.is_useful(member));
         if voter.raft_id == self.leader && !has_successor {
-            return self.named(others.into_iter().filter(is_staying)).or(Some(Obstacle::OnlyVoter));
+            return self
+                .blocked_by(others.into_iter().filter(is_staying))
+                .or(Some(Blocker::OnlyVoter));
         }
-        self.quorum_obstacle(&others)
+        self.quorum_blocker(&others)
     }
 
     /// Returns the reason that these voters could not commit an entry right now, or `None` if they
     /// could.
-    fn quorum_obstacle(&self, voters: &[&Member]) -> Option<Obstacle> {
+    fn quorum_blocker(&self, voters: &[&Member]) -> Option<Blocker> {
         let (useful, missing): (Vec<&Member>, Vec<_>) =
             voters.iter().partition(|voter| self.is_useful(voter));
-        self.named(missing.into_iter()).filter(|_| !has_majority(useful.len(), voters.len()))
+        self.blocked_by(missing.into_iter()).filter(|_| !has_majority(useful.len(), voters.len()))
     }
 
-    fn named<'a>(&self, members: impl Iterator<Item = &'a Member>) -> Option<Obstacle> {
+    fn blocked_by<'a>(&self, members: impl Iterator<Item = &'a Member>) -> Option<Blocker> {
         let name = |member: &Member| {
             self.record(member.raft_id).map_or(&member.addr, |record| &record.name).clone()
         };
         let names: Vec<_> = members.map(name).collect();
-        (!names.is_empty()).then_some(Obstacle::Voters(names))
+        (!names.is_empty()).then_some(Blocker::Voters(names))
     }
 
     /// Returns whether a member has flushed the latest membership change to disk.

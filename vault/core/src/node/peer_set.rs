@@ -120,11 +120,14 @@ impl PeerSet {
     pub fn dispute(&self) -> Option<[String; 2]> {
         let members = &self.known().members;
         let accuses = |accuser: &ListedManager, accused: &ListedManager| {
-            accuser.raft_id != accused.raft_id && self.accusers(accused.raft_id).any(|id| id == accuser.raft_id)
+            accuser.raft_id != accused.raft_id
+                && self.accusers(accused.raft_id).any(|id| id == accuser.raft_id)
         };
-        let mut pairs =
-            members.iter().flat_map(|accuser| members.iter().map(move |accused| (accuser, accused)));
-        let (accuser, accused) = pairs.find(|(accuser, accused)| accuses(accuser, accused) && accuses(accused, accuser))?;
+        let mut pairs = members
+            .iter()
+            .flat_map(|accuser| members.iter().map(move |accused| (accuser, accused)));
+        let (accuser, accused) = pairs
+            .find(|(accuser, accused)| accuses(accuser, accused) && accuses(accused, accuser))?;
         Some([accuser.addr.clone(), accused.addr.clone()])
     }
 

@@ -14,7 +14,7 @@ use crate::node::NodeStatus;
 /// The error for a node that opens sessions too quickly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("node {id} exceeded rate limit count of registrations")]
-pub struct SessionsTooMany {
+pub struct TooManySessions {
     id: NodeId,
 }
 
@@ -24,7 +24,7 @@ struct SessionActivity {
     session: ObjectId,
     at: Duration,
     /// The number of sessions opened in the window that starts at `since`.
-    begun: u32,
+    opened: u32,
     since: Duration,
 }
 
@@ -32,7 +32,7 @@ struct SessionActivity {
 #[derive(Debug)]
 pub struct Presence {
     leads_since: Duration,
-    heard: BTreeMap<NodeId, SessionActivity>,
+    sessions: BTreeMap<NodeId, SessionActivity>,
     /// When each manager was last seen in Raft's membership.
     members: BTreeMap<NodeId, Duration>,
 }
@@ -40,7 +40,7 @@ pub struct Presence {
 impl Presence {
     /// Creates an empty tracker for a new leader.
     pub fn from(leads_since: Duration) -> Self {
-        Self { leads_since, heard: BTreeMap::new(), members: BTreeMap::new() }
+        Self { leads_since, sessions: BTreeMap::new(), members: BTreeMap::new() }
     }
 
     /// Records a node's new session, which invalidates its previous one.
@@ -49,23 +49,23 @@ impl Presence {
         id: NodeId,
         session: ObjectId,
         now: Duration,
-    ) -> Result<(), SessionsTooMany> {
-        let before = self.heard.get(&id);
+    ) -> Result<(), TooManySessions> {
+        let before = self.sessions.get(&id);
         let recent = before.filter(|activity| now.saturating_sub(activity.since) < SESSIONS_WINDOW);
-        let (opened, since) = recent.map_or((0, now), |activity| (activity.begun, activity.since));
+        let (opened, since) = recent.map_or((0, now), |activity| (activity.opened, activity.since));
         if opened >= SESSIONS_OPENED_MAX {
-            return Err(SessionsTooMany { id });
+            return Err(TooManySessions { id });
         }
-        self.heard.insert(
+        self.sessions.insert(
             id,
-            SessionActivity { session, at: now, begun: opened.saturating_add(1), since },
+            SessionActivity { session, at: now, opened: opened.saturating_add(1), since },
         );
         Ok(())
     }
 
     /// Records a heartbeat. Returns false if this is not the node's current session.
     pub fn beat(&mut self, id: NodeId, session: ObjectId, now: Duration) -> bool {
-        let activity = self.heard.get_mut(&id).filter(|activity| activity.session == session);
+        let activity = self.sessions.get_mut(&id).filter(|activity| activity.session == session);
         activity.is_some_and(|activity| {
             activity.at = now;
             true
@@ -75,13 +75,13 @@ impl Presence {
     /// Records that a node is a Raft member, which means that it has no worker session. If the node
     /// is later demoted, it gets the usual time to open a session before it counts as down.
     pub fn see_member(&mut self, id: NodeId, now: Duration) {
-        self.heard.remove(&id);
+        self.sessions.remove(&id);
         self.members.insert(id, now);
     }
 
     /// Forgets the nodes for which `is_kept` returns false.
     pub fn keep(&mut self, is_kept: impl Fn(NodeId) -> bool) {
-        self.heard.retain(|id, _| is_kept(*id));
+        self.sessions.retain(|id, _| is_kept(*id));
         self.members.retain(|id, _| is_kept(*id));
     }
 
@@ -93,7 +93,7 @@ impl Presence {
     ) -> Vec<(NodeId, NodeStatus)> {
         let changed = workers.filter_map(|(id, status)| {
             let is_silent = self.is_silent(id, now);
-            match (status, self.heard.contains_key(&id)) {
+            match (status, self.sessions.contains_key(&id)) {
                 (NodeStatus::Ready, _) if is_silent => Some((id, NodeStatus::Down)),
                 (NodeStatus::Down | NodeStatus::Unknown, true) if !is_silent => {
                     Some((id, NodeStatus::Ready))
@@ -106,7 +106,7 @@ impl Presence {
 
     /// Returns whether a node was heard from within `limit`. The election counts as hearing it.
     pub fn was_heard_within(&self, id: NodeId, limit: Duration, now: Duration) -> bool {
-        let last = self.heard.get(&id).map_or(self.leads_since, |session| session.at);
+        let last = self.sessions.get(&id).map_or(self.leads_since, |session| session.at);
         now.saturating_sub(last) < limit
     }
 
@@ -114,11 +114,15 @@ impl Presence {
     /// this leader gets more time.
     fn is_silent(&self, id: NodeId, now: Duration) -> bool {
         let interval = WORKER_BEAT.saturating_add(WORKER_BEAT_SPREAD);
-        let (last, max_missed) =
-            match self.heard.get(&id).map(|activity| &activity.at).or_else(|| self.members.get(&id)) {
-                Some(last_seen) => (*last_seen, WORKER_BEATS_MISSED_MAX),
-                None => (self.leads_since, WORKER_BEATS_MISSED_AT_FIRST),
-            };
+        let (last, max_missed) = match self
+            .sessions
+            .get(&id)
+            .map(|activity| &activity.at)
+            .or_else(|| self.members.get(&id))
+        {
+            Some(last_seen) => (*last_seen, WORKER_BEATS_MISSED_MAX),
+            None => (self.leads_since, WORKER_BEATS_MISSED_AT_FIRST),
+        };
         now.saturating_sub(last) > interval.saturating_mul(max_missed)
     }
 }
@@ -187,7 +191,8 @@ mod tests {
     #[test]
     fn new_sessions_are_rate_limited_per_node() {
         let mut presence = Presence::from(secs(0));
-        for (now, is_allowed) in [(0, true), (1, true), (7, true), (7, false), (8, true), (9, true)] {
+        for (now, is_allowed) in [(0, true), (1, true), (7, true), (7, false), (8, true), (9, true)]
+        {
             let result = presence.begin(id(1), session(1), secs(now));
             assert_eq!(result.is_ok(), is_allowed, "at {now}");
         }

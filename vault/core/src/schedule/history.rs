@@ -28,7 +28,8 @@ pub(super) fn kept(
     if service.update.as_ref().is_some_and(Update::is_in_progress) {
         return (TASK_HISTORY, None);
     }
-    let last_exit = tasks.iter().rev().map(|task| task.status.state).find(|state| state.has_ended());
+    let last_exit =
+        tasks.iter().rev().map(|task| task.status.state).find(|state| state.has_ended());
     if !matches!(last_exit, Some(TaskState::Failed | TaskState::Rejected)) {
         return (limit, None);
     }

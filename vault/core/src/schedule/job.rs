@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::placement::{Load, NodeEligibility, eligibility, wanted_tasks};
+use super::placement::{Load, NodeEligibility, desired_tasks, eligibility};
 use super::{Planner, Slot, restart};
 use crate::id::NodeId;
 use crate::service::task::{Task, TaskState};
@@ -43,7 +43,7 @@ fn stage(job: &Service, tasks: &[&Arc<Task>]) -> Stage {
 /// The progress of a job's current run, counted in slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobProgress {
-    pub wanted: u64,
+    pub desired: u64,
     pub completed: u64,
     /// Slots that failed and will not be retried.
     pub failed: u64,
@@ -61,7 +61,7 @@ impl JobProgress {
             eligibility(state.node(id).map(Arc::as_ref), Some(&job.spec), now)
                 == NodeEligibility::Accepts
         };
-        let mut progress = Self { wanted: wanted_tasks(state, job), ..Self::default() };
+        let mut progress = Self { desired: desired_tasks(state, job), ..Self::default() };
         for ((_, node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             let stage = stage(job, &tasks);
@@ -73,7 +73,7 @@ impl JobProgress {
             let is_extra = node.is_some_and(|node| !accepts_tasks(node))
                 && (is_running || [Stage::Completed, Stage::Failed].contains(&stage));
             for (count, is_counted) in [
-                (&mut progress.wanted, is_extra),
+                (&mut progress.desired, is_extra),
                 (&mut progress.completed, stage == Stage::Completed),
                 (&mut progress.failed, stage == Stage::Failed),
             ] {
@@ -85,7 +85,7 @@ impl JobProgress {
 
     /// Returns how many tasks should be running now.
     pub(super) fn to_run(self, spec: &ServiceSpec) -> u64 {
-        let remaining = self.wanted.saturating_sub(self.completed).saturating_sub(self.failed);
+        let remaining = self.desired.saturating_sub(self.completed).saturating_sub(self.failed);
         if spec.is_global() { remaining } else { remaining.min(spec.concurrency()) }
     }
 }
@@ -137,5 +137,7 @@ impl<'a> Planner<'a> {
 
 /// Returns whether this task must be kept to record that a job's slot has completed.
 pub(super) fn is_record(service: &Service, task: &Task) -> bool {
-    service.spec.is_job() && task.spec_index == service.spec_index && task.status.state == TaskState::Complete
+    service.spec.is_job()
+        && task.spec_index == service.spec_index
+        && task.status.state == TaskState::Complete
 }

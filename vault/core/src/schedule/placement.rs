@@ -44,7 +44,7 @@ pub(super) fn grace_deadline(node: &Node) -> Option<Timestamp> {
     let is_expected_back = node.role == Role::Manager
         && node.seat.demotion.is_none()
         && node.availability != Availability::Drain;
-    let down_secs = node.trust.heard_secs;
+    let down_secs = node.trust.last_seen_secs;
     (node.status == NodeStatus::Down && is_expected_back && down_secs > 0)
         .then(|| Timestamp::from_nanos(down_secs.saturating_mul(1_000_000_000)).plus(GRACE_NS))
 }
@@ -61,7 +61,7 @@ pub(super) fn eligibility(
     }
     match (node.status, node.availability) {
         (NodeStatus::Down | NodeStatus::Unknown, _) => {
-            let heard_secs = node.trust.heard_secs;
+            let heard_secs = node.trust.last_seen_secs;
             let has_timed_out =
                 heard_secs > 0 && heard_secs.saturating_add(NODE_LOST_SECS) <= now.secs();
             if has_timed_out { NodeEligibility::Gone } else { NodeEligibility::Lost }
@@ -78,19 +78,20 @@ pub(super) fn eligibility(
 }
 
 /// Returns how many tasks a service should have.
-pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
+pub fn desired_tasks(state: &State, service: &Service) -> u64 {
     if !service.spec.is_global() {
         return service.spec.replicas;
     }
     let spec = Some(&service.spec);
     let now = state.clock();
-    let accepts_tasks = |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
+    let accepts_tasks =
+        |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
     u64::try_from(state.nodes().filter(accepts_tasks).count()).unwrap_or(u64::MAX)
 }
 
 /// A reason that a node cannot accept another task. Reasons are reported in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Obstacle {
+enum Blocker {
     Closed,
     Unsuitable,
     Platform,
@@ -103,7 +104,7 @@ enum Obstacle {
     SilentEngine,
 }
 
-impl Obstacle {
+impl Blocker {
     /// Returns whether this obstacle only prevents new tasks, without affecting existing ones.
     fn is_for_next_task(self) -> bool {
         match self {
@@ -141,7 +142,7 @@ impl Obstacle {
 
 /// Returns why no node can accept another task of a service, or `None` if one can or the service
 /// has all its tasks.
-pub(super) fn obstacle(state: &State, service: &Service, desired: u64) -> Option<String> {
+pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) -> Option<String> {
     let spec = Some(&service.spec);
     let now = state.clock();
     let reservations = if has_claim(&service.spec.task) {
@@ -150,44 +151,45 @@ pub(super) fn obstacle(state: &State, service: &Service, desired: u64) -> Option
         Reservations::default()
     };
     let tasks = state.tasks().of_service(service.id);
-    let service_load = Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
-    let mut counts: BTreeMap<Obstacle, usize> = BTreeMap::new();
+    let service_load =
+        Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
+    let mut counts: BTreeMap<Blocker, usize> = BTreeMap::new();
     let mut is_placeable = false;
     let mut unconfirmed = None;
     for node in state.nodes() {
         let is_full = service_load.is_full(node.id, service.spec.placement.max_per_node);
         let blocker = match eligibility(Some(node), spec, now) {
-            NodeEligibility::Accepts if is_full => Obstacle::Full,
-            NodeEligibility::Accepts => match reservations.lack(node, &service.spec.task) {
+            NodeEligibility::Accepts if is_full => Blocker::Full,
+            NodeEligibility::Accepts => match reservations.shortage(node, &service.spec.task) {
                 None if service.spec.is_global() => {
                     is_placeable = true;
                     continue;
                 }
                 None => return None,
-                Some(Shortage::Resources) => Obstacle::Resources,
-                Some(Shortage::Port) => Obstacle::Port,
-                Some(Shortage::Engine) => Obstacle::SilentEngine,
+                Some(Shortage::Resources) => Blocker::Resources,
+                Some(Shortage::Port) => Blocker::Port,
+                Some(Shortage::Engine) => Blocker::SilentEngine,
             },
             NodeEligibility::Unsuitable
                 if node.engine.is_some() && !service.spec.task.certificates.is_empty() =>
             {
-                Obstacle::NoCertificates
+                Blocker::NoCertificates
             }
-            NodeEligibility::Unsuitable if !service.spec.has_runner_on(node) => Obstacle::NoEngine,
+            NodeEligibility::Unsuitable if !service.spec.has_runner_on(node) => Blocker::NoEngine,
             NodeEligibility::Unsuitable
                 if service.spec.placement.admits(node) && !service.spec.trusts(node) =>
             {
                 unconfirmed = unconfirmed.or(Some(node.id));
-                Obstacle::Unconfirmed
+                Blocker::Unconfirmed
             }
             NodeEligibility::Unsuitable if !service.spec.placement.admits_platform(node) => {
-                Obstacle::Platform
+                Blocker::Platform
             }
-            NodeEligibility::Unsuitable => Obstacle::Unsuitable,
+            NodeEligibility::Unsuitable => Blocker::Unsuitable,
             NodeEligibility::Keeps
             | NodeEligibility::Draining
             | NodeEligibility::Lost
-            | NodeEligibility::Gone => Obstacle::Closed,
+            | NodeEligibility::Gone => Blocker::Closed,
         };
         let count = counts.entry(blocker).or_default();
         *count = count.saturating_add(1);
@@ -196,7 +198,7 @@ pub(super) fn obstacle(state: &State, service: &Service, desired: u64) -> Option
         // This global service can run on at least one node, so report only the nodes whose engine
         // is not responding. Those matter because a global service's tasks cannot move to another
         // node.
-        counts.retain(|blocker, _| *blocker == Obstacle::SilentEngine);
+        counts.retain(|blocker, _| *blocker == Blocker::SilentEngine);
         unconfirmed = None;
     }
     // With start-first updates, new tasks run alongside the old ones, so the old ones do not count.
@@ -211,7 +213,8 @@ pub(super) fn obstacle(state: &State, service: &Service, desired: u64) -> Option
     if counts.is_empty() || has_all && counts.keys().any(|blocker| blocker.is_for_next_task()) {
         return None;
     }
-    let reasons: Vec<_> = counts.into_iter().map(|(blocker, count)| blocker.describe(count)).collect();
+    let reasons: Vec<_> =
+        counts.into_iter().map(|(blocker, count)| blocker.describe(count)).collect();
     let message = format!("no suitable node ({})", reasons.join("; "));
     Some(match unconfirmed {
         Some(id) => format!(
@@ -266,7 +269,7 @@ pub(super) fn choose(
     let accepts_tasks = |node: &&&Arc<Node>| {
         service.admits(node)
             && !service_load.is_full(node.id, service.placement.max_per_node)
-            && reservations.lack(node, &service.task).is_none()
+            && reservations.shortage(node, &service.task).is_none()
     };
     let mut candidates: Vec<_> = nodes.iter().filter(accepts_tasks).collect();
     streak.narrow(rejecting, &mut candidates);
@@ -296,7 +299,7 @@ mod tests {
         Node::clone(cluster().nodes().next().unwrap())
     }
 
-    fn standing_at(node: &Node, secs: u64) -> NodeEligibility {
+    fn eligibility_at(node: &Node, secs: u64) -> NodeEligibility {
         let now = Timestamp::from_nanos(secs * 1_000_000_000);
         eligibility(Some(node), None, now)
     }
@@ -310,7 +313,7 @@ mod tests {
             (Role::Worker, engine.clone(), NodeEligibility::Accepts),
             (Role::Manager, engine, NodeEligibility::Gone),
         ] {
-            assert_eq!(standing_at(&Node { role, engine, ..node() }, 0), expected, "{role:?}");
+            assert_eq!(eligibility_at(&Node { role, engine, ..node() }, 0), expected, "{role:?}");
         }
     }
 
@@ -320,8 +323,8 @@ mod tests {
             [(10, NodeEligibility::Gone), (11, NodeEligibility::Lost), (0, NodeEligibility::Lost)]
         {
             let mut node = Node { status: NodeStatus::Down, ..node() };
-            node.trust.heard_secs = heard_secs;
-            assert_eq!(standing_at(&node, 10 + NODE_LOST_SECS), expected, "{heard_secs}");
+            node.trust.last_seen_secs = heard_secs;
+            assert_eq!(eligibility_at(&node, 10 + NODE_LOST_SECS), expected, "{heard_secs}");
         }
     }
 }

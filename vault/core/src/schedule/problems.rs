@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::obstacle;
 use super::placement::{NodeEligibility, eligibility};
+use super::placement_blocker;
 use crate::id::NodeId;
 use crate::limits::{
     CRASH_WITHIN_NS, CRASHES_IN_A_ROW, TASK_MISSING_NS, TASK_STABLE_NS, TASK_STARTING_NS,
@@ -18,7 +18,7 @@ use crate::time::Timestamp;
 
 /// The sorted names of unhealthy services. No service is in both lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServiceTroubles {
+pub struct ServiceProblems {
     /// Services whose tasks fail repeatedly.
     pub crashing: Vec<String>,
     /// Services that have had too few running tasks for a long time.
@@ -26,8 +26,8 @@ pub struct ServiceTroubles {
 }
 
 /// Finds unhealthy services by checking every slot of every service.
-pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
-    let mut problems = ServiceTroubles::default();
+pub fn service_problems(state: &State, now: Timestamp) -> ServiceProblems {
+    let mut problems = ServiceProblems::default();
     for service in state.services().iter() {
         let slots = slots(state, service, now);
         if slots.iter().any(|slot| slot.is_crashing(now)) {
@@ -46,7 +46,7 @@ pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
 /// Returns whether the service is a job that could start another task. If so, its empty slots are
 /// just waiting their turn.
 fn is_job_with_queued_slots(state: &State, service: &Service) -> bool {
-    service.spec.is_job() && obstacle(state, service).is_none()
+    service.spec.is_job() && placement_blocker(state, service).is_none()
 }
 
 /// A slot in which a task should be running.
@@ -82,7 +82,8 @@ fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<Desi
 
 /// Returns when a node last came up, went down or was updated.
 fn changed_at(node: &Node) -> Timestamp {
-    let status_changed_at = Timestamp::from_nanos(node.trust.heard_secs.saturating_mul(1_000_000_000));
+    let status_changed_at =
+        Timestamp::from_nanos(node.trust.last_seen_secs.saturating_mul(1_000_000_000));
     status_changed_at.max(node.meta.updated_at)
 }
 

@@ -48,7 +48,8 @@ impl RejectionStreak {
     /// newest.
     pub(super) fn of(tasks: &[&Arc<Task>]) -> Self {
         let newest = tasks.last().map(|task| task.spec_index);
-        let is_in_streak = |task: &&&Arc<Task>| is_rejected(task) && Some(task.spec_index) == newest;
+        let is_in_streak =
+            |task: &&&Arc<Task>| is_rejected(task) && Some(task.spec_index) == newest;
         Self(tasks.iter().rev().take_while(is_in_streak).map(|task| task.node).collect())
     }
 

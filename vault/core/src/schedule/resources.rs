@@ -61,7 +61,7 @@ impl Reservations {
 
     /// Returns the resource that a node lacks to run another task with this spec, if any. A node
     /// that never reported its capacity is assumed to have enough.
-    pub(super) fn lack(&self, node: &Node, task: &TaskSpec) -> Option<Shortage> {
+    pub(super) fn shortage(&self, node: &Node, task: &TaskSpec) -> Option<Shortage> {
         if task.image.is_some() && node.machine.engine_silent_since.is_some() {
             return Some(Shortage::Engine);
         }
@@ -115,16 +115,19 @@ mod tests {
             (claiming(0, 41, 0), Some(Shortage::Resources)),
             (claiming(0, 0, 80), Some(Shortage::Port)),
         ] {
-            assert_eq!(reservations.lack(&node, &task), expected, "{task:?}");
+            assert_eq!(reservations.shortage(&node, &task), expected, "{task:?}");
         }
-        assert_eq!(reservations.lack(&unreported, &claiming(9, 900, 0)), None);
+        assert_eq!(reservations.shortage(&unreported, &claiming(9, 900, 0)), None);
         let machine =
             Machine { engine_silent_since: Some(Timestamp::default()), ..Machine::default() };
         let without_engine = Node { machine, ..unreported };
-        assert_eq!(reservations.lack(&without_engine, &claiming(0, 0, 0)), Some(Shortage::Engine));
-        assert_eq!(reservations.lack(&without_engine, &spec("command").task), None);
         assert_eq!(
-            Reservations::default().lack(&node, &claiming(5, 0, 0)),
+            reservations.shortage(&without_engine, &claiming(0, 0, 0)),
+            Some(Shortage::Engine)
+        );
+        assert_eq!(reservations.shortage(&without_engine, &spec("command").task), None);
+        assert_eq!(
+            Reservations::default().shortage(&node, &claiming(5, 0, 0)),
             Some(Shortage::Resources)
         );
     }

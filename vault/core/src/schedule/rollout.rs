@@ -25,12 +25,12 @@ pub(super) struct ReplacementReasons {
 /// The state of a rolling update, and what it may do next.
 pub(super) struct Rollout<'a> {
     service: &'a Service,
-    grounds: ReplacementReasons,
+    reasons: ReplacementReasons,
     pub(super) rules: UpdateRules,
     /// How many more slots may start updating.
-    pub(super) room: u64,
+    pub(super) capacity: u64,
     /// The state transition to record, if any.
-    pub(super) turn: Option<UpdateTransition>,
+    pub(super) transition: Option<UpdateTransition>,
     /// When to evaluate the update again.
     pub(super) wake_at: Option<Timestamp>,
 }
@@ -59,13 +59,14 @@ impl<'a> Rollout<'a> {
         let update = service.update.as_ref();
         let is_rollback = update.is_some_and(|update| update.cause == Cause::Rollback);
         let rules = if is_rollback { service.spec.rollback } else { service.spec.update };
-        let mut rollout = Self { service, grounds: reasons, rules, room: 0, turn: None, wake_at: None };
+        let mut rollout =
+            Self { service, reasons, rules, capacity: 0, transition: None, wake_at: None };
         let summary = rollout.summarize(slots, update.map_or(0, |update| update.since), now);
         match update {
             Some(update) if update.is_in_progress() => rollout.advance(update, &summary, now),
             Some(update)
                 if update.progress == Progress::Paused && !rollout.has_new_values(update) => {}
-            _ => rollout.turn = (summary.old > 0).then_some(UpdateTransition::Begin),
+            _ => rollout.transition = (summary.old > 0).then_some(UpdateTransition::Begin),
         }
         rollout
     }
@@ -73,16 +74,16 @@ impl<'a> Rollout<'a> {
     /// Returns whether a task needs to be replaced.
     pub(super) fn is_old(&self, task: &Task) -> bool {
         task.spec_index != self.service.spec_index
-            || self.grounds.misfits.contains(&task.id)
-            || !self.grounds.live.contains(&task.id)
-                && self.grounds.held.as_ref().is_some_and(|(versions, _)| task.held != *versions)
+            || self.reasons.misfits.contains(&task.id)
+            || !self.reasons.live.contains(&task.id)
+                && self.reasons.held.as_ref().is_some_and(|(versions, _)| task.held != *versions)
     }
 
     /// Returns whether the tasks' values have changed since the update was paused. The new values
     /// may fix the failure.
     fn has_new_values(&self, update: &Update) -> bool {
         let paused_at = update.ended_at.unwrap_or_default();
-        self.grounds.held.as_ref().is_some_and(|(_, changed_at)| *changed_at > paused_at)
+        self.reasons.held.as_ref().is_some_and(|(_, changed_at)| *changed_at > paused_at)
     }
 
     fn advance(&mut self, update: &Update, summary: &SlotSummary, now: Timestamp) {
@@ -95,7 +96,7 @@ impl<'a> Rollout<'a> {
             let should_roll_back = self.rules.on_failure == FailureAction::Rollback
                 && update.cause == Cause::Spec
                 && self.service.previous.is_some();
-            self.turn = Some(if should_roll_back {
+            self.transition = Some(if should_roll_back {
                 UpdateTransition::RollBack(task)
             } else {
                 UpdateTransition::Pause(task)
@@ -103,14 +104,15 @@ impl<'a> Rollout<'a> {
             return;
         }
         if summary.old == 0 && summary.changing == 0 {
-            let monitor_end = update.started_at.plus(self.rules.monitor_ns).max(summary.watched_until);
+            let monitor_end =
+                update.started_at.plus(self.rules.monitor_ns).max(summary.watched_until);
             if monitor_end <= now {
-                self.turn = Some(UpdateTransition::Finish);
+                self.transition = Some(UpdateTransition::Finish);
             } else {
                 self.wake(monitor_end);
             }
         }
-        self.room = match self.rules.parallelism {
+        self.capacity = match self.rules.parallelism {
             0 => u64::MAX,
             max => max.saturating_sub(summary.changing),
         };

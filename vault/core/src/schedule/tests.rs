@@ -171,7 +171,7 @@ fn unschedulable_service_reports_the_reason() {
         let availability = Some(availability);
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
         bench.apply(0, Action::Node(NodeAction::Update(update)));
-        obstacle(&bench.state, bench.state.services().iter().next().unwrap())
+        placement_blocker(&bench.state, bench.state.services().iter().next().unwrap())
     };
     assert_eq!((reason(None, false), reason(None, true)), (None, None), "other nodes can run it");
     let unsatisfiable = Some("node.labels.disk==ssd");
@@ -205,7 +205,7 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let id = node_id(1);
         let hostname = "db-1".to_owned();
         let pins = vec![KeyPin([2; 32])];
-        let level = Level::known();
+        let level = Level::max_supported();
         let worker = Node { id, hostname, pins, role: Role::Worker, level, ..first.clone() };
         let attributes = worker.reported();
         bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
@@ -221,7 +221,7 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let web = ServiceId::from_entropy([7; 17]);
         bench.apply(0, Action::Service(ServiceAction::Create(web, Box::new(service))));
         let reason = |bench: &Bench| {
-            obstacle(&bench.state, bench.state.services().get(web.object()).unwrap())
+            placement_blocker(&bench.state, bench.state.services().get(web.object()).unwrap())
         };
         let hint = format!("run: coffer node confirm {id}");
         let message = reason(&bench);
@@ -235,15 +235,17 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
 #[test]
 fn images_run_only_on_nodes_with_an_engine() {
     let mut bench = Bench::with(2, image());
-    let reason =
-        |bench: &Bench| obstacle(&bench.state, bench.state.services().iter().next().unwrap());
+    let reason = |bench: &Bench| {
+        placement_blocker(&bench.state, bench.state.services().iter().next().unwrap())
+    };
     let no_engine =
         "no suitable node (no engine for images on 2 nodes: set COFFERD_RUNNER=docker for cofferd)";
     assert_eq!(reason(&bench).as_deref(), Some(no_engine));
     let Node { id, addr, hostname, engine_version, .. } =
         Node::clone(bench.state.nodes().next().unwrap());
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let description = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    let description =
+        ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
     bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     assert_eq!(reason(&bench), None);
     bench.settle(0);
@@ -257,14 +259,14 @@ fn certificates_keep_tasks_off_stock_engines() {
     let first = Node::clone(bench.state.nodes().next().unwrap());
     let id = node_id(1);
     let pins = vec![KeyPin([2; 32])];
-    let level = Level::known();
+    let level = Level::max_supported();
     let engine = Some(crate::node::Engine { request: vec![1] });
     let worker = Node { id, pins, role: Role::Worker, level, engine, ..first };
     bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
     let mut service = Service::clone(bench.state.services().iter().next().unwrap());
-    assert_eq!(obstacle(&bench.state, &service), None);
+    assert_eq!(placement_blocker(&bench.state, &service), None);
     service.spec = with(image(), |task| task.certificates = vec![CertificateGrant::new("web")]);
-    let reason = obstacle(&bench.state, &service).unwrap();
+    let reason = placement_blocker(&bench.state, &service).unwrap();
     assert!(reason.contains("need cofferd, but only Docker Engine runs on 1 node"), "{reason}");
 }
 
@@ -286,13 +288,13 @@ fn host_port_is_exclusive_to_one_task() {
     assert_eq!(bench.live().len(), 2, "one on each node");
     let service = bench.state.services().iter().next().unwrap();
     let reason = "no suitable node (host-mode port already in use on 2 nodes)";
-    assert_eq!(obstacle(&bench.state, service).as_deref(), Some(reason));
+    assert_eq!(placement_blocker(&bench.state, service).as_deref(), Some(reason));
     let id = service.id;
     let fewer = ServiceSpec { replicas: 2, ..service.spec.clone() };
     let update = UpdateService { id, expected: None, spec: Box::new(fewer) };
     bench.apply(0, Action::Service(ServiceAction::Update(update)));
     let service = bench.state.services().iter().next().unwrap();
-    assert_eq!(obstacle(&bench.state, service), None, "the service has all its replicas");
+    assert_eq!(placement_blocker(&bench.state, service), None, "the service has all its replicas");
     // A start-first update would need the port for both the old and the new task.
     let mut start_first = with(service.spec.clone(), |task| task.env.push("A=1".into()));
     start_first.update.order = Order::StartFirst;
@@ -300,7 +302,7 @@ fn host_port_is_exclusive_to_one_task() {
     bench.apply(0, Action::Service(ServiceAction::Update(update)));
     bench.settle(0);
     let service = bench.state.services().iter().next().unwrap();
-    assert_eq!(obstacle(&bench.state, service).as_deref(), Some(reason));
+    assert_eq!(placement_blocker(&bench.state, service).as_deref(), Some(reason));
     // A removed service's task holds its port until it exits.
     let next = ServiceSpec { name: ServiceName::parse("next").unwrap(), ..service.spec.clone() };
     bench.apply(0, Action::Service(ServiceAction::Remove(id)));
@@ -460,13 +462,13 @@ fn tasks_run_only_on_matching_platforms() {
         ("windows", "", unsupported),
     ] {
         let platform = Platform { os: os.to_owned(), architecture: architecture.to_owned() };
-        let placement = Placement::default().on(vec![platform]).unwrap();
+        let placement = Placement::default().with_platforms(vec![platform]).unwrap();
         let mut bench = Bench::with(1, ServiceSpec { placement, ..spec("web") });
         let node = Node::clone(bench.state.nodes().next().unwrap());
         let machine = Machine { architecture: "x86_64".to_owned(), ..Machine::default() };
-        bench.state = bench.state.clone().alone(Node { machine, ..node });
+        bench.state = bench.state.clone().into_single_node(Node { machine, ..node });
         assert_eq!(bench.plan(0).changes.is_empty(), expected.is_some(), "{os}/{architecture}");
-        let reason = obstacle(&bench.state, bench.state.services().iter().next().unwrap());
+        let reason = placement_blocker(&bench.state, bench.state.services().iter().next().unwrap());
         assert_eq!(reason.as_deref(), expected, "{os}/{architecture}");
     }
 }
@@ -495,6 +497,10 @@ fn network_permission_is_needed_to_join_or_change_aliases() {
             2,
         ),
     ] {
-        assert_eq!(bench.state.needs(&action, Timestamp::default()).len(), right_count, "{action:?}");
+        assert_eq!(
+            bench.state.needs(&action, Timestamp::default()).len(),
+            right_count,
+            "{action:?}"
+        );
     }
 }

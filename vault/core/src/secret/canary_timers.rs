@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::secret::canary::{CanaryResult, Decision, Failure};
-use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::secret::{Class, Secret, Version, VersionLabel, VersionRef};
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::{Consumer, OnRotation, Restart};
 use crate::service::{Follow, RestartCondition, Service, TaskSpec};
@@ -40,8 +40,8 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
             let Some(version) = object.pending() else { continue };
             let key = (object.id, version.number);
             let trial = Trial { state, object, version };
-            let (mut verdict, monitor_ns) =
-                trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut canary_targets);
+            let (mut verdict, monitor_ns) = trial
+                .verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut canary_targets);
             if let Some(author) = state.revoked_canary_author(class, object, now) {
                 let reason = format!(
                     "{author} started the canary but is no longer allowed to change this {class}"
@@ -113,10 +113,10 @@ fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
     for service in state.services().iter().filter(|service| !service.spec.is_job()) {
         let mut specs_by_object = BTreeMap::<_, BTreeSet<u64>>::new();
         for (index, task) in
-            service.former.iter().chain([(&service.spec_index, &service.spec.task)])
+            service.earlier_specs.iter().chain([(&service.spec_index, &service.spec.task)])
         {
-            let canaries =
-                followed(task).filter(|id| state.any_value(*id).is_some_and(|object| object.canary > 0));
+            let canaries = followed(task)
+                .filter(|id| state.any_value(*id).is_some_and(|object| object.canary > 0));
             canaries.for_each(|id| _ = specs_by_object.entry(id).or_default().insert(*index));
         }
         for (id, specs) in specs_by_object {
@@ -137,13 +137,17 @@ type CanaryTargets = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)
 /// A version that is being tried by canary tasks.
 struct Trial<'a> {
     state: &'a State,
-    object: &'a Versioned,
+    object: &'a Secret,
     version: &'a Version,
 }
 
 impl Trial<'_> {
     /// Returns the worst verdict among the services, and how long their tasks must stay healthy.
-    fn verdict(&self, followers: &[Follower<'_>], canary_targets: &mut CanaryTargets) -> (Verdict, u64) {
+    fn verdict(
+        &self,
+        followers: &[Follower<'_>],
+        canary_targets: &mut CanaryTargets,
+    ) -> (Verdict, u64) {
         let verdicts = followers.iter().map(|follower| {
             (self.judge_service(follower, canary_targets), follower.service.spec.update.monitor_ns)
         });
@@ -152,7 +156,11 @@ impl Trial<'_> {
         })
     }
 
-    fn judge_service(&self, follower: &Follower<'_>, canary_targets: &mut CanaryTargets) -> Verdict {
+    fn judge_service(
+        &self,
+        follower: &Follower<'_>,
+        canary_targets: &mut CanaryTargets,
+    ) -> Verdict {
         let Follower { service, specs } = follower;
         let count = self.object.canary;
         let is_following = specs.contains(&service.spec_index);
@@ -216,7 +224,10 @@ impl Trial<'_> {
         };
         let is_behind = |consumer: &Consumer| {
             consumer.on_rotation == OnRotation::Restart
-                && consumer.held.iter().any(|version| version.object == held.object && !version.is_standby)
+                && consumer
+                    .held
+                    .iter()
+                    .any(|version| version.object == held.object && !version.is_standby)
                 && !consumer.held.contains(&held)
         };
         match &volume.restart {

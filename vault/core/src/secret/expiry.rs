@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::Versioned;
+use super::Secret;
 use super::fields::Form;
 use crate::time::{Timestamp, format_duration, parse_duration_secs};
 
@@ -149,12 +149,14 @@ impl ExpiryFilter {
             Self::Any => deadline.is_some(),
             Self::Never => deadline.is_none(),
             Self::Soon => deadline.is_some_and(|deadline| deadline.warn_at <= now),
-            Self::By(time) => deadline.is_some_and(|deadline| deadline.expires_at <= time.resolve(now)),
+            Self::By(time) => {
+                deadline.is_some_and(|deadline| deadline.expires_at <= time.resolve(now))
+            }
         }
     }
 }
 
-impl Versioned {
+impl Secret {
     pub fn expiry(&self) -> &Expiry {
         &self.lifecycle().expiry
     }

@@ -170,7 +170,9 @@ fn merge_level(object: &[u8], patch: &[u8]) -> Result<Plaintext, FieldsError> {
         }
     }
     let unchanged = unchanged.iter().map(|(name, value)| (name.as_str(), value.get().as_bytes()));
-    Ok(object_of(unchanged.chain(changed.iter().map(|(name, value)| (name.as_str(), value.expose())))))
+    Ok(object_of(
+        unchanged.chain(changed.iter().map(|(name, value)| (name.as_str(), value.expose()))),
+    ))
 }
 
 /// Removes the whitespace between tokens, and enforces the limits before any parser runs.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::expiry::Expiry;
 use super::rotation::Rotation;
-use super::{VersionLimit, Versioned};
+use super::{Secret, VersionLimit};
 use crate::consul_kv::KeyAttributes;
 use crate::time::Timestamp;
 
@@ -84,7 +84,7 @@ impl VersionStatus {
     }
 }
 
-impl Versioned {
+impl Secret {
     pub fn lifecycle(&self) -> &Lifecycle {
         self.versions.lifecycle().unwrap_or(&EMPTY)
     }

@@ -31,7 +31,8 @@ impl Moves {
 
     /// Records a move, replacing any earlier move with the same label and version.
     pub(crate) fn insert(&mut self, new: Move) {
-        let is_other = |existing: &Move| existing.label != new.label || existing.number != new.number;
+        let is_other =
+            |existing: &Move| existing.label != new.label || existing.number != new.number;
         *self = self.iter().filter(|existing| is_other(existing)).chain([&new]).cloned().collect();
     }
 
@@ -54,7 +55,7 @@ impl FromIterator<Move> for Moves {
 mod tests {
     use super::*;
 
-    fn one(label: &VersionLabel, number: u32, index: u64) -> Move {
+    fn new_move(label: &VersionLabel, number: u32, index: u64) -> Move {
         Move { label: label.clone(), number, index }
     }
 
@@ -66,9 +67,9 @@ mod tests {
         for (label, number, index) in
             [(current, 1, 5), (current, 2, 6), (previous, 1, 6), (current, 1, 7)]
         {
-            moves.insert(one(label, number, index));
+            moves.insert(new_move(label, number, index));
         }
-        let expected = [one(current, 2, 6), one(previous, 1, 6), one(current, 1, 7)];
+        let expected = [new_move(current, 2, 6), new_move(previous, 1, 6), new_move(current, 1, 7)];
         assert!(moves.iter().eq(&expected), "{moves:?}");
         moves.retain(|label_move| label_move.number == 1);
         assert!(moves.iter().eq(&expected[1..]), "{moves:?}");

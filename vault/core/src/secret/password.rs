@@ -39,7 +39,8 @@ mod tests {
     #[test]
     fn passwords_are_unique_and_have_requested_length() {
         let mut bytes = (0..=250).cycle();
-        let mut generate = |length| generate(length, |buffer| buffer.fill_with(|| bytes.next().unwrap()));
+        let mut generate =
+            |length| generate(length, |buffer| buffer.fill_with(|| bytes.next().unwrap()));
         for length in [8, 32, 1_024] {
             let password = generate(length);
             assert_eq!(password.len(), length);

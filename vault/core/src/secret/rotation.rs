@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::canary::Failure;
 use super::fields::{self, FieldName, FieldsError};
-use super::{Class, Versioned};
+use super::{Class, Secret};
 use crate::access::SubjectName;
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
@@ -93,7 +93,7 @@ pub struct Rotation {
     pub failures: u32,
     pub retry_at: Option<Timestamp>,
     /// The reason that the schedule is stuck or has failed. It says what to do next.
-    pub trouble: Option<Failure>,
+    pub failure: Option<Failure>,
 }
 
 /// The steps of a round.
@@ -233,7 +233,7 @@ impl RotationAction {
     }
 }
 
-impl Versioned {
+impl Secret {
     /// Returns the secret's rotation schedule and its progress.
     pub fn rotation(&self) -> Option<&Rotation> {
         self.lifecycle().rotation.as_deref()

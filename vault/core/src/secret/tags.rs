@@ -217,7 +217,8 @@ mod tests {
         let mut tags = Tags::from_iter([(label("current"), 1), (label("blue"), 1)]);
         tags.insert(label("previous"), 1);
         tags.insert(label("current"), 2);
-        let actual: Vec<_> = tags.iter().map(|(label, number)| (label.to_string(), number)).collect();
+        let actual: Vec<_> =
+            tags.iter().map(|(label, number)| (label.to_string(), number)).collect();
         let expected = [("blue", 1), ("current", 2), ("previous", 1)];
         assert_eq!(actual, expected.map(|(label, number)| (label.to_owned(), number)));
         assert_eq!(tags.get(&VersionLabel::current()), Some(2));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::Versioned;
+use super::Secret;
 use super::driver::Driver;
 use crate::access::{Names, SubjectName};
 use crate::id::ObjectId;
@@ -41,7 +41,7 @@ pub enum TrashStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedSecret {
     /// The secret, whose last change is its deletion.
-    pub secret: Versioned,
+    pub secret: Secret,
     pub driver: Option<Arc<Driver>>,
 }
 
@@ -99,7 +99,8 @@ impl Trash {
         let first = (Folded::of(names.prefix()), 0);
         let start = after.filter(|after| *after >= first).map_or(Included(first), Excluded);
         let entries = self.by_name.range((start, Unbounded));
-        entries.take_while(move |((name, _), _)| names.covers(name.as_str()))
+        entries
+            .take_while(move |((name, _), _)| names.covers(name.as_str()))
             .filter_map(|(_, id)| self.get(*id))
     }
 

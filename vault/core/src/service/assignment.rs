@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::id::{ObjectId, TaskId};
 use crate::secret::fields::FieldDigest;
 use crate::secret::{Class, VersionLabel, VersionRef};
-pub use crate::service::task::Facts;
+pub use crate::service::task::TaskMetadata;
 use crate::service::task::{HeldVersion, TaskState};
 use crate::service::{Grant, TaskSpec};
 
@@ -52,7 +52,7 @@ pub struct Assignment {
     /// The task's spec, or `None` if the task has exited or the spec is no longer known.
     pub spec: Option<Arc<TaskSpec>>,
     /// Metadata about the task and its service, or `None` if the manager did not send it.
-    pub facts: Option<Arc<Facts>>,
+    pub facts: Option<Arc<TaskMetadata>>,
     pub desired: TaskState,
     /// The last state that the node reported for the task.
     pub reached: TaskState,

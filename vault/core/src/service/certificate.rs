@@ -224,7 +224,8 @@ impl ServiceSpec {
             return Some("another certificate".to_owned());
         }
         // A volume has its secrets and configs in one directory.
-        let mut files = self.task.files().filter(|grant| grant.class.is_secret() || self.is_volume());
+        let mut files =
+            self.task.files().filter(|grant| grant.class.is_secret() || self.is_volume());
         let is_inside = |path: &str| path.split('/').next() == Some(target);
         let conflicting = files.find(|grant| grant.name_in_directory().is_some_and(is_inside))?;
         Some(format!("{} {}", conflicting.class, conflicting.name))
@@ -234,7 +235,8 @@ impl ServiceSpec {
 /// Returns whether the text is a DNS name once its placeholders are filled in.
 fn is_dns_template(text: &str) -> bool {
     let placeholders = TASK_PLACEHOLDERS.into_iter().chain([SERVICE_PLACEHOLDER]);
-    let sample = || placeholders.fold(text.to_owned(), |name, placeholder| name.replace(placeholder, "z"));
+    let sample =
+        || placeholders.fold(text.to_owned(), |name, placeholder| name.replace(placeholder, "z"));
     text.len() <= DNS_BYTES_MAX && DnsName::parse(&sample()).is_ok()
 }
 

@@ -22,8 +22,15 @@ pub enum ChangeError {
 
 /// Rejects turning a job into a long-running service. A client that does not know about jobs would
 /// otherwise do this by accident with every update.
-pub fn refuse_endless_job(existing: &Service, requested: &ServiceSpec) -> Result<(), ChangeError> {
-    if existing.spec.is_job() && !requested.is_job() { Err(ChangeError::EndlessJob) } else { Ok(()) }
+pub fn refuse_job_to_service(
+    existing: &Service,
+    requested: &ServiceSpec,
+) -> Result<(), ChangeError> {
+    if existing.spec.is_job() && !requested.is_job() {
+        Err(ChangeError::EndlessJob)
+    } else {
+        Ok(())
+    }
 }
 
 /// Describes the part of a change that requires root, if any. Only root may give tasks
@@ -35,7 +42,9 @@ pub fn needs_root(existing: Option<&Service>, requested: Option<&ServiceSpec>) -
         let previous = || service.previous.as_deref().and_then(rights_of);
         rights_of(&service.spec).or_else(previous)
     };
-    if let Some((service, rights)) = existing.and_then(|existing| Some((existing, rights(existing)?))) {
+    if let Some((service, rights)) =
+        existing.and_then(|existing| Some((existing, rights(existing)?)))
+    {
         let name = &service.spec.name;
         return Some(format!(
             "change service {name}: its tasks {rights}, or did before its last change. Retry as root, or create a new service without that option"
@@ -141,7 +150,8 @@ mod tests {
         };
         let existing = service(&spec_with(&pinned, Follow::Pinned), None);
         let live = Follow::default();
-        let message = refuse_stale_pins(&existing, &spec_with(&pinned, live)).unwrap_err().to_string();
+        let message =
+            refuse_stale_pins(&existing, &spec_with(&pinned, live)).unwrap_err().to_string();
         let expected = "secret a would stay pinned to version 3: grant it again with --secret-rm a --secret-add a";
         assert_eq!(message, expected);
         for requested in [spec_with(&following, live), spec_with(&pinned, Follow::Pinned)] {

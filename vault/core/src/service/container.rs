@@ -265,7 +265,10 @@ impl ContainerOptions {
         [
             ("labels", self.labels.as_map().len()),
             ("mounts", mounts.len()),
-            ("volume options and labels", mounts.iter().map(count_options).fold(0, usize::saturating_add)),
+            (
+                "volume options and labels",
+                mounts.iter().map(count_options).fold(0, usize::saturating_add),
+            ),
             ("ports", ports.len()),
             ("networks and aliases", self.network_names().count()),
             ("log options", self.log.options.len()),
@@ -282,7 +285,9 @@ impl ContainerOptions {
     }
 
     fn network_names(&self) -> impl Iterator<Item = &String> {
-        self.networks.iter().flat_map(|attachment| attachment.aliases.iter().chain([&attachment.network]))
+        self.networks
+            .iter()
+            .flat_map(|attachment| attachment.aliases.iter().chain([&attachment.network]))
     }
 
     /// Returns every string in the options. They count toward the task's size limit.
@@ -335,7 +340,8 @@ impl ContainerOptions {
 
     /// Checks that the options are valid and do not interfere with the task's secrets and configs.
     pub fn validate(&self) -> Result<(), ContainerError> {
-        let over_limit = self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
+        let over_limit =
+            self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
         if let Some((what, count)) = over_limit {
             return Err(ContainerError::TooMany { what, count });
         }

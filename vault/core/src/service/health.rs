@@ -25,7 +25,7 @@ pub struct Health {
 
 impl Health {
     /// Creates a health check with Docker's default timing.
-    pub fn of(test: Vec<String>) -> Self {
+    pub fn new(test: Vec<String>) -> Self {
         Self {
             test,
             interval_ns: HEALTH_INTERVAL_NS,
@@ -84,7 +84,7 @@ impl Checks {
     }
 
     /// Records the result of a check that finished `since_start_ns` after the task started.
-    pub fn take(&mut self, health: &Health, is_good: bool, since_start_ns: u64) -> Verdict {
+    pub fn record(&mut self, health: &Health, is_good: bool, since_start_ns: u64) -> Verdict {
         if is_good {
             *self = Self::healthy();
             return Verdict::Healthy;
@@ -108,7 +108,7 @@ mod tests {
         let health = Health {
             retries: 2,
             start_period_ns: 10 * SECOND,
-            ..Health::of(vec!["true".to_owned()])
+            ..Health::new(vec!["true".to_owned()])
         };
         let yes = true;
         let no = false;
@@ -123,7 +123,7 @@ mod tests {
         ] {
             let mut checks = Checks::default();
             let verdicts =
-                results.iter().map(|(secs, passed)| checks.take(&health, *passed, secs * SECOND));
+                results.iter().map(|(secs, passed)| checks.record(&health, *passed, secs * SECOND));
             assert_eq!(verdicts.last(), Some(expected), "{results:?}");
         }
         assert_eq!(Checks::default().pause_ns(&health, SECOND), health.start_interval_ns);
@@ -133,9 +133,9 @@ mod tests {
 
     #[test]
     fn empty_command_or_zero_duration_is_rejected() {
-        let good = || Health::of(vec!["true".to_owned()]);
+        let good = || Health::new(vec!["true".to_owned()]);
         assert_eq!(good().validate(), Ok(()));
-        assert_eq!(Health::of(vec![]).validate(), Err(SpecError::HealthTest));
+        assert_eq!(Health::new(vec![]).validate(), Err(SpecError::HealthTest));
         for broken in [
             Health { interval_ns: 0, ..good() },
             Health { timeout_ns: HEALTH_TIME_NS_MIN - 1, ..good() },

@@ -38,8 +38,9 @@ impl LogDriver {
             // The engine evaluates the tag as a template, and a malicious template could exhaust
             // its memory.
             "tag" => {
-                let rest =
-                    TAG_FIELDS.iter().fold(value.to_owned(), |rest, field| rest.replace(field, "-"));
+                let rest = TAG_FIELDS
+                    .iter()
+                    .fold(value.to_owned(), |rest, field| rest.replace(field, "-"));
                 (has_own_file || rest != value)
                     && !rest.replace("{{.ImageName}}", "-").contains('{')
             }

@@ -15,7 +15,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    pub fn of(is_global: bool, is_job: bool) -> Self {
+    pub fn from_flags(is_global: bool, is_job: bool) -> Self {
         match (is_global, is_job) {
             (false, false) => Self::Replicated,
             (true, false) => Self::Global,

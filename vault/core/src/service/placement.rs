@@ -67,7 +67,7 @@ impl Attribute {
     }
 
     /// Returns the attribute's value for a node. A missing label is the empty string.
-    pub fn of<'a>(&self, node: &'a Node) -> &'a str {
+    pub fn value_for<'a>(&self, node: &'a Node) -> &'a str {
         let machine = &node.machine;
         match self {
             Self::Id => node.id.as_str(),
@@ -118,7 +118,7 @@ impl fmt::Display for Attribute {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Constraint {
     attribute: Attribute,
-    is_wanted: bool,
+    must_match: bool,
     value: Box<str>,
 }
 
@@ -135,18 +135,18 @@ impl Constraint {
         let parts = parts.filter(|(key, _, value)| !key.is_empty() && !value.is_empty());
         let (key, must_match, value) =
             parts.ok_or_else(|| PlacementError::Constraint(text.to_owned()))?;
-        Ok(Self { attribute: Attribute::parse(key)?, is_wanted: must_match, value: value.into() })
+        Ok(Self { attribute: Attribute::parse(key)?, must_match, value: value.into() })
     }
 
     /// Returns whether a node meets the constraint. Values are case-insensitive, as in Swarm.
     pub fn is_met_by(&self, node: &Node) -> bool {
-        let actual = self.attribute.of(node);
+        let actual = self.attribute.value_for(node);
         let is_match = if self.attribute == Attribute::Architecture {
             machine_name(actual) == machine_name(&self.value)
         } else {
             actual.eq_ignore_ascii_case(&self.value)
         };
-        is_match == self.is_wanted
+        is_match == self.must_match
     }
 }
 
@@ -163,7 +163,7 @@ fn machine_name(text: &str) -> String {
 
 impl fmt::Display for Constraint {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let operator = if self.is_wanted { "==" } else { "!=" };
+        let operator = if self.must_match { "==" } else { "!=" };
         write!(out, "{}{operator}{}", self.attribute, self.value)
     }
 }
@@ -197,7 +197,7 @@ impl Preference {
 
     /// Returns the group that a node belongs to.
     pub fn group<'a>(&self, node: &'a Node) -> &'a str {
-        self.0.of(node)
+        self.0.value_for(node)
     }
 }
 
@@ -216,8 +216,8 @@ pub struct Platform {
 
 impl Platform {
     fn matches_node(&self, node: &Node) -> bool {
-        let os = Attribute::Os.of(node);
-        let architecture = Attribute::Architecture.of(node);
+        let os = Attribute::Os.value_for(node);
+        let architecture = Attribute::Architecture.value_for(node);
         (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
             && (self.architecture.is_empty()
                 || architecture.is_empty()
@@ -258,7 +258,7 @@ impl Placement {
     }
 
     /// Restricts the placement to these platforms.
-    pub fn on(self, platforms: Vec<Platform>) -> Result<Self, PlacementError> {
+    pub fn with_platforms(self, platforms: Vec<Platform>) -> Result<Self, PlacementError> {
         if platforms.len() > PLACEMENTS_MAX {
             return Err(PlacementError::TooMany { count: platforms.len() });
         }
@@ -283,7 +283,8 @@ impl Placement {
         });
         let keys = keys.map(|bytes| bytes.saturating_add(size_of::<Constraint>()));
         let platforms = self.platforms.iter();
-        let platforms = platforms.map(|platform| platform.bytes().saturating_add(size_of::<Platform>()));
+        let platforms =
+            platforms.map(|platform| platform.bytes().saturating_add(size_of::<Platform>()));
         values.chain(keys).chain(platforms).fold(0, usize::saturating_add)
     }
 
@@ -379,7 +380,8 @@ mod tests {
 
     #[test]
     fn placement_rules_at_the_size_limit_are_accepted() {
-        let padded = |prefix: &str, bytes: usize| format!("{prefix}{}", "x".repeat(bytes - prefix.len()));
+        let padded =
+            |prefix: &str, bytes: usize| format!("{prefix}{}", "x".repeat(bytes - prefix.len()));
         let bytes = PLACEMENT_BYTES_MAX;
         let constraint = padded("node.id==", bytes);
         let preference = padded("spread=node.labels.", bytes);

@@ -31,7 +31,9 @@ impl Signal {
         }
         let upper = text.to_ascii_uppercase();
         let name = upper.strip_prefix("SIG").unwrap_or(&upper);
-        if let Some(number) = (1..).zip(NAMES).find_map(|(n, candidate)| (candidate == name).then_some(n)) {
+        if let Some(number) =
+            (1..).zip(NAMES).find_map(|(n, candidate)| (candidate == name).then_some(n))
+        {
             return Ok(Self(number));
         }
         let suffix = name.strip_prefix("RTMIN").ok_or(SignalError)?;

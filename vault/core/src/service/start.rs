@@ -6,14 +6,14 @@ use super::{ContainerOptions, Image, ImageRef, ImageUser, Limits, RunAs, SpecErr
 /// An image and its options. Without an image, the task is a command on the node, and only the user
 /// and limits may be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Start {
+pub struct LaunchSettings {
     pub image: String,
     pub entrypoint: Vec<String>,
     pub user: String,
     pub options: ContainerOptions,
 }
 
-impl Start {
+impl LaunchSettings {
     /// Drops the logging, terminal and stdin options, which a command does not support but can run
     /// without. Returns a warning if any was set.
     pub fn drop_streams_of_command(&mut self) -> Option<&'static str> {
@@ -31,25 +31,25 @@ impl Start {
 impl TaskSpec {
     /// Returns the launch settings. They exclude the command or image arguments, which stay in the
     /// spec.
-    pub fn start(&self) -> Start {
+    pub fn start(&self) -> LaunchSettings {
         match &self.image {
-            Some(image) => Start {
+            Some(image) => LaunchSettings {
                 image: image.reference.to_string(),
                 entrypoint: image.entrypoint.clone(),
                 user: image.user.as_str().to_owned(),
                 options: image.options.clone(),
             },
-            None => Start {
+            None => LaunchSettings {
                 user: self.user.map_or_else(String::new, |user| user.to_string()),
                 options: ContainerOptions::limited(self.limits),
-                ..Start::default()
+                ..LaunchSettings::default()
             },
         }
     }
 
     /// Replaces the launch settings.
-    pub fn set_start(&mut self, start: Start) -> Result<(), SpecError> {
-        let Start { image, entrypoint, user, options } = start;
+    pub fn set_start(&mut self, start: LaunchSettings) -> Result<(), SpecError> {
+        let LaunchSettings { image, entrypoint, user, options } = start;
         self.limits = if image.is_empty() { options.limits } else { Limits::default() };
         (self.image, self.user) = if image.is_empty() {
             if wants_ports(&options) {
@@ -90,25 +90,35 @@ mod tests {
 
     #[test]
     fn launch_settings_round_trip() {
-        let start_with = |image: &str, user: &str| Start {
+        let start_with = |image: &str, user: &str| LaunchSettings {
             image: image.to_owned(),
             user: user.to_owned(),
-            ..Start::default()
+            ..LaunchSettings::default()
         };
-        let with_entrypoint = Start { entrypoint: vec!["sh".to_owned()], ..start_with("nginx:1.27", "www-data") };
+        let with_entrypoint = LaunchSettings {
+            entrypoint: vec!["sh".to_owned()],
+            ..start_with("nginx:1.27", "www-data")
+        };
         let options = ContainerOptions::limited(Limits { pids: 5, ..Limits::default() });
-        let limited = Start { options, ..Start::default() };
-        for start in
-            [limited, start_with("", ""), start_with("", "1000:50"), start_with("nginx", ""), with_entrypoint.clone()]
-        {
+        let limited = LaunchSettings { options, ..LaunchSettings::default() };
+        for start in [
+            limited,
+            start_with("", ""),
+            start_with("", "1000:50"),
+            start_with("nginx", ""),
+            with_entrypoint.clone(),
+        ] {
             let mut task = TaskSpec::default();
             task.set_start(start.clone()).unwrap();
             assert_eq!(task.start(), start);
         }
         let mut task = TaskSpec::default();
-        let refused = task.set_start(Start { image: String::new(), ..with_entrypoint });
+        let refused = task.set_start(LaunchSettings { image: String::new(), ..with_entrypoint });
         assert_eq!(refused, Err(SpecError::ForImages));
-        assert!(task.set_start(start_with("", "www-data")).is_err(), "a user name requires an image");
+        assert!(
+            task.set_start(start_with("", "www-data")).is_err(),
+            "a user name requires an image"
+        );
     }
 
     #[test]
@@ -126,7 +136,7 @@ mod tests {
             (with_capability("CAP_NET_BIND_SERVICE"), SpecError::NodePorts),
             (with_capability("CAP_SYS_ADMIN"), SpecError::ForImages),
         ] {
-            let start = Start { options, ..Start::default() };
+            let start = LaunchSettings { options, ..LaunchSettings::default() };
             let context = format!("{start:?}");
             assert_eq!(TaskSpec::default().set_start(start), Err(expected), "{context}");
         }

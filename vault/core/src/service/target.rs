@@ -64,7 +64,8 @@ impl TaskSpec {
             }
         }
         for (path, inside) in &by_path {
-            let mut directories = path.match_indices('/').filter_map(|(index, _)| path.get(..index));
+            let mut directories =
+                path.match_indices('/').filter_map(|(index, _)| path.get(..index));
             if let Some((path, file)) = directories.find_map(|dir| by_path.get_key_value(dir)) {
                 let file = file.name.clone();
                 let inside = inside.name.clone();
@@ -108,7 +109,8 @@ mod tests {
         ] {
             let spec = targeting(if has_image { image() } else { spec("web") }, targets);
             let message = spec.checked().err().map(|error| error.to_string()).unwrap_or_default();
-            let is_expected = message.starts_with(expected) && message.is_empty() == expected.is_empty();
+            let is_expected =
+                message.starts_with(expected) && message.is_empty() == expected.is_empty();
             assert!(is_expected, "{targets:?}: {message}");
         }
     }

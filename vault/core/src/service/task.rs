@@ -13,7 +13,7 @@ const CONTAINER_ID_BYTES: usize = 64;
 /// Metadata about a task and its service. The node uses it to render templates and to describe the
 /// task.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct TaskMetadata {
     pub service: ServiceId,
     /// The service's name, or its ID if the service has been removed.
     pub service_name: String,
@@ -81,7 +81,7 @@ impl TaskState {
     }
 
     /// Returns the state's display name.
-    pub fn word(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         match self {
             Self::New => "New",
             Self::Pending => "Pending",
@@ -134,7 +134,9 @@ impl ContainerStatus {
         let is_id = self.id.len() == CONTAINER_ID_BYTES
             && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_requested = |port: &&Port| {
-            requested.iter().any(|other| (other.protocol, other.target) == (port.protocol, port.target))
+            requested
+                .iter()
+                .any(|other| (other.protocol, other.target) == (port.protocol, port.target))
         };
         let mut ports: Vec<_> = self.ports.iter().filter(is_requested).copied().collect();
         // Engines list each port twice, for IPv4 and IPv6.

@@ -97,7 +97,7 @@ pub enum GrantError {
     Mode,
 }
 
-fn owner(field: &'static str, text: &str) -> Result<Option<u32>, GrantError> {
+fn parse_owner(field: &'static str, text: &str) -> Result<Option<u32>, GrantError> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -120,8 +120,8 @@ impl Grant {
             },
             name: SecretName::parse(name)?,
             target: Target::parse(file.target)?,
-            uid: owner("uid", file.uid)?,
-            gid: owner("gid", file.gid)?,
+            uid: parse_owner("uid", file.uid)?,
+            gid: parse_owner("gid", file.gid)?,
             mode: file.mode & MODE_MAX,
             purpose: Purpose::File,
             variable: None,
@@ -204,7 +204,7 @@ pub enum SecretUpdate {
 
 impl Follow {
     /// Combines an update mode with a signal. A signal is only valid for live updates.
-    pub fn of(update: SecretUpdate, signal: Option<Signal>) -> Result<Self, TaskSpecError> {
+    pub fn new(update: SecretUpdate, signal: Option<Signal>) -> Result<Self, TaskSpecError> {
         match (update, signal) {
             (SecretUpdate::Live, signal) => Ok(Self::Live(signal)),
             (SecretUpdate::Restart, None) => Ok(Self::Restart),
@@ -323,7 +323,8 @@ impl Hostname {
     /// Parses a hostname, or a template that renders one.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
         let is_template = text.contains("{{") && text.len() <= HOSTNAME_TEMPLATE_BYTES_MAX;
-        let is_valid = Self::is_plain(text) || is_template && Template::parse(text.as_bytes()).is_ok();
+        let is_valid =
+            Self::is_plain(text) || is_template && Template::parse(text.as_bytes()).is_ok();
         if is_valid { Ok(Self(text.into())) } else { Err(TaskSpecError::Hostname) }
     }
 
@@ -349,7 +350,8 @@ pub struct Workdir(Box<str>);
 impl Workdir {
     /// Parses an absolute path. Only the task's node can check that it exists.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
-        let is_valid = text.starts_with('/') && text.len() <= WORKDIR_BYTES_MAX && !text.contains('\0');
+        let is_valid =
+            text.starts_with('/') && text.len() <= WORKDIR_BYTES_MAX && !text.contains('\0');
         if is_valid { Ok(Self(text.into())) } else { Err(TaskSpecError::Workdir) }
     }
 
@@ -404,10 +406,10 @@ mod tests {
         for (text, expected) in
             [("", None), ("0", Some(0)), ("1000", Some(1000)), ("4294967294", Some(u32::MAX - 1))]
         {
-            assert_eq!(owner("uid", text).unwrap(), expected, "{text}");
+            assert_eq!(parse_owner("uid", text).unwrap(), expected, "{text}");
         }
         for text in ["root", "-1", "4294967296", " 1", "1 "] {
-            assert!(owner("uid", text).is_err(), "{text}");
+            assert!(parse_owner("uid", text).is_err(), "{text}");
         }
     }
 

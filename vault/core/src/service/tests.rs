@@ -130,7 +130,8 @@ fn specs_over_the_limits_are_rejected() {
         with(good(), |task| task.command = words.iter().map(|word| (*word).into()).collect())
     };
     let env = |entry: &str| with(good(), |task| task.env = vec![entry.into()]);
-    let long_window = RestartPolicy { window_ns: SERVICE_TIME_NS_MAX + 1, ..RestartPolicy::default() };
+    let long_window =
+        RestartPolicy { window_ns: SERVICE_TIME_NS_MAX + 1, ..RestartPolicy::default() };
     let secs = SERVICE_TIME_NS_MAX / 1_000_000_000;
     for (changed, expected) in [
         (command(&[]), SpecError::CommandMissing),
@@ -160,7 +161,7 @@ fn specs_over_the_limits_are_rejected() {
         ),
         (
             ServiceSpec { replicas: REPLICAS_MAX + 1, ..good() },
-            SpecError::ReplicasTooMany { asked: REPLICAS_MAX + 1 },
+            SpecError::ReplicasTooMany { requested: REPLICAS_MAX + 1 },
         ),
         (
             ServiceSpec { restart: long_window, ..good() },
@@ -209,7 +210,8 @@ fn specs_at_the_limits_are_accepted() {
     assert_eq!(largest.clone().checked(), Ok(largest.clone()));
     let long = with(spec("web"), |task| task.command = vec!["a".into(); SERVICE_ENTRIES_MAX]);
     assert_eq!(long.clone().checked(), Ok(long));
-    let error_after = |change: fn(&mut TaskSpec)| with(largest.clone(), change).checked().unwrap_err();
+    let error_after =
+        |change: fn(&mut TaskSpec)| with(largest.clone(), change).checked().unwrap_err();
     let bytes = COMMAND_BYTES_MAX + 1;
     let too_long = error_after(|task| task.env = vec!["A=b=c".into(), "AB=c".into()]);
     assert_eq!(

@@ -98,7 +98,7 @@ impl Update {
     }
 
     /// Returns Swarm's name for the update's state.
-    pub fn state_word(&self) -> &'static str {
+    pub fn state_name(&self) -> &'static str {
         match (self.cause, self.progress) {
             (Cause::Rollback, Progress::Running) => "rollback_started",
             (Cause::Rollback, Progress::Paused) => "rollback_paused",
@@ -110,7 +110,7 @@ impl Update {
     }
 
     /// Returns `update` or `rollback`, for use in messages.
-    pub fn word(&self) -> &'static str {
+    pub fn kind_name(&self) -> &'static str {
         match self.cause {
             Cause::Spec | Cause::Values => "update",
             Cause::Rollback => "rollback",

@@ -114,14 +114,15 @@ impl ServiceSpec {
 ///
 /// The label hides a service from `service ls` and protects it from removal, so it must not be used
 /// to hide a real program, and it must not be removable.
-pub fn refuse_false_volume(
+pub fn validate_volume_label(
     existing: Option<&ServiceSpec>,
     requested: &ServiceSpec,
 ) -> Result<(), ChangeError> {
     let TaskSpec { image, command, env, health, .. } = requested.task.as_ref();
     let is_idle =
         image.is_none() && *command == VOLUME_COMMAND && env.is_empty() && health.is_none();
-    let is_relabeled = existing.is_some_and(|existing| existing.is_volume() != requested.is_volume());
+    let is_relabeled =
+        existing.is_some_and(|existing| existing.is_volume() != requested.is_volume());
     if is_relabeled || requested.is_volume() && !is_idle {
         return Err(ChangeError::VolumeLabel);
     }
@@ -138,7 +139,8 @@ impl VolumeUse {
     /// Returns whether the volume's files held a different version of this object when the node
     /// last reported.
     pub(crate) fn predates(&self, held: HeldVersion) -> bool {
-        self.shown.iter().any(|version| version.object == held.object) && !self.shown.contains(&held)
+        self.shown.iter().any(|version| version.object == held.object)
+            && !self.shown.contains(&held)
     }
 }
 

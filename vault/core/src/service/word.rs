@@ -6,7 +6,7 @@ use super::{
 };
 
 /// An enum whose variants each have a keyword.
-pub trait Word: Copy + PartialEq + 'static {
+pub trait Keyword: Copy + PartialEq + 'static {
     /// All variants and their keywords. Messages encode a variant as its index in this list, so new
     /// variants must go at the end.
     const ALL: &'static [(Self, &'static str)];
@@ -36,7 +36,7 @@ pub trait Word: Copy + PartialEq + 'static {
 
 macro_rules! words {
     ($of:ty: $($word:ident $text:literal),*) => {
-        impl Word for $of {
+        impl Keyword for $of {
             const ALL: &'static [(Self, &'static str)] = &[$((Self::$word, $text)),*];
         }
     };
@@ -65,7 +65,7 @@ impl Network {
 mod tests {
     use super::*;
 
-    fn assert_round_trips<T: Word + std::fmt::Debug>() {
+    fn assert_round_trips<T: Keyword + std::fmt::Debug>() {
         for (variant, word) in T::ALL {
             assert_eq!(T::parse_word(word), Some(*variant));
             assert_eq!(T::from_number(variant.number()), Some(*variant));

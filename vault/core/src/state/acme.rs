@@ -46,7 +46,7 @@ impl State {
 
     pub(super) fn needs_of_acme(&self, action: &AcmeAction) -> Vec<RequiredRight> {
         match action {
-            AcmeAction::CreateKey { key, .. } => key.spec.needs().collect(),
+            AcmeAction::CreateKey { key, .. } => key.spec.required_rights().collect(),
             AcmeAction::RemoveKey(id) => {
                 Vec::from_iter(self.acme.key(*id).map(|key| RequiredRight {
                     id: Some(*id),

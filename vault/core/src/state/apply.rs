@@ -44,7 +44,9 @@ impl State {
             SecretAction::Consul(action) => self.act_on_consul_keys(stamp, action),
             SecretAction::Kv(action) => self.act_on_kv(stamp, action),
             SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
-            SecretAction::DestroyVersion(class, version) => self.destroy_version(stamp, class, version),
+            SecretAction::DestroyVersion(class, version) => {
+                self.destroy_version(stamp, class, version)
+            }
             SecretAction::Update(class, update) => self.update_secret(stamp, class, update),
             // This changes nothing. Its purpose is to record the read in the log.
             SecretAction::Read(versions) => {
@@ -57,7 +59,9 @@ impl State {
         match action {
             ServiceAction::Create(id, spec) => self.create_service(stamp, id, *spec),
             ServiceAction::Update(update) => self.update_service(stamp, update),
-            ServiceAction::Rollback(id, version_index) => self.rollback_service(stamp, id, version_index),
+            ServiceAction::Rollback(id, version_index) => {
+                self.rollback_service(stamp, id, version_index)
+            }
             ServiceAction::Remove(id) => self.remove_service(stamp, id),
             ServiceAction::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
             ServiceAction::ReportTasks(node, reports) => {
@@ -73,7 +77,9 @@ impl State {
             NodeAction::Admit(node) => self.admit_node(stamp, *node),
             NodeAction::Renew(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
             NodeAction::RetireOldKeys(id, pin) => self.retire_old_keys(stamp, id, pin),
-            NodeAction::DescribeManager(id, description) => self.describe_manager(stamp, id, description),
+            NodeAction::DescribeManager(id, description) => {
+                self.describe_manager(stamp, id, description)
+            }
             NodeAction::Describe(id, description) => self.describe_node(stamp, id, *description),
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
             NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
@@ -89,7 +95,7 @@ impl State {
 
     fn act_on_keys(&mut self, stamp: &mut Stamp, action: KeysAction) -> ActionResult {
         match action {
-            KeysAction::WantEpochAfter(epoch) => Ok(self.want_epoch_after(epoch)),
+            KeysAction::WantEpochAfter(epoch) => Ok(self.request_epoch_after(epoch)),
             KeysAction::UseEpoch(next) => {
                 self.use_epoch(next);
                 Ok(Outcome::Done)

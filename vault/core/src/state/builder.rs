@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::secret::canary::CanaryOutcome;
 use crate::secret::driver::Driver;
 use crate::secret::trash::DeletedSecret;
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::service::Service;
 use crate::service::task::Task;
 use crate::service::volume::VolumeReport;
@@ -51,7 +51,7 @@ impl StateBuilder {
         self.0.clock = clock;
         self.0.epoch = epoch;
         // Assume that no rotation is in progress unless a later record says so.
-        self.0.wanted_epoch = epoch;
+        self.0.requested_epoch = epoch;
     }
 
     /// Returns the record of jumps in the cluster's time for the caller to fill in.
@@ -71,7 +71,7 @@ impl StateBuilder {
 
     /// Restores the requested and oldest data key epochs, which differ during a key rotation.
     pub fn epochs(&mut self, requested: Epoch, oldest: Epoch) {
-        self.0.wanted_epoch = requested.max(self.0.epoch);
+        self.0.requested_epoch = requested.max(self.0.epoch);
         self.0.oldest_epoch = oldest;
     }
 
@@ -147,7 +147,7 @@ impl StateBuilder {
     }
 
     /// Restores a secret or config.
-    pub fn versioned(&mut self, class: Class, object: Versioned) {
+    pub fn versioned(&mut self, class: Class, object: Secret) {
         self.0.values_mut(class).insert(object);
     }
 

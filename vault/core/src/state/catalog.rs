@@ -36,11 +36,15 @@ impl State {
     /// one is given. It is much cheaper than `instances`, because anonymous DNS clients call it.
     pub fn healthy_addresses(&self, name: &str, tag: Option<&str>) -> Vec<SocketAddr> {
         let name = Folded::of(name);
-        let has_tag = |tags: &[String], tag: &str| tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag));
+        let has_tag = |tags: &[String], tag: &str| {
+            tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag))
+        };
         let Some(service) = self.services.by_name(&name) else {
             let registered = self.registrations().named(&name);
             return registered
-                .filter(|registration| registration.spec.checks.iter().all(|check| check.status != Health::Critical))
+                .filter(|registration| {
+                    registration.spec.checks.iter().all(|check| check.status != Health::Critical)
+                })
                 .filter(|registration| tag.is_none_or(|tag| has_tag(&registration.spec.tags, tag)))
                 .map(|registration| SocketAddr::new(registration.address(), registration.spec.port))
                 .collect();
@@ -72,7 +76,10 @@ impl State {
         listing::shrink(&mut instances);
         let mut tags_by_service = BTreeMap::<_, BTreeSet<_>>::new();
         for instance in instances {
-            tags_by_service.entry(instance.service).or_default().extend(instance.tags.iter().cloned());
+            tags_by_service
+                .entry(instance.service)
+                .or_default()
+                .extend(instance.tags.iter().cloned());
         }
         tags_by_service
     }
@@ -144,7 +151,8 @@ impl State {
         }
         let port = listed_port(self.services.get(task.service.object())?, task)?;
         let node = CatalogNode::of(self.node(task.node)?)?;
-        let is_running = task.status.state == TaskState::Running && task.desired == TaskState::Running;
+        let is_running =
+            task.status.state == TaskState::Running && task.desired == TaskState::Running;
         let status = Health::passing_if(is_running).max(node.status);
         Some((node, port, status))
     }

@@ -189,7 +189,7 @@ pub struct UpdateObject {
 /// A value re-encrypted under a newer data key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resealed {
-    pub what: SealedAt,
+    pub location: SealedAt,
     pub sealed: Sealed,
 }
 

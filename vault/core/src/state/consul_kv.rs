@@ -14,7 +14,7 @@ use crate::limits::BATCH_MAX;
 use crate::name::{Folded, SecretName};
 use crate::secret::fields::Form;
 use crate::secret::lifecycle::Lifecycle;
-use crate::secret::{Class, VersionLabel, VersionLimit, Versioned, object_bytes, version_bytes};
+use crate::secret::{Class, Secret, VersionLabel, VersionLimit, object_bytes, version_bytes};
 use crate::state::command::{NewVersion, Outcome, Refusal};
 
 /// Rejects the settings of a config that a key cannot have.
@@ -53,8 +53,8 @@ impl State {
         verb: Verb,
         path: &'a Folded,
         separator: &str,
-    ) -> Result<Vec<(&'a str, &'a Versioned)>, AccessRefusal> {
-        let mut keys = Vec::<(&str, &Versioned)>::new();
+    ) -> Result<Vec<(&'a str, &'a Secret)>, AccessRefusal> {
+        let mut keys = Vec::<(&str, &Secret)>::new();
         let mut bytes = 0_usize;
         let visible = rights.list_under(Kind::Config, self.configs(), path, None);
         for (scanned, config) in visible.enumerate() {
@@ -65,7 +65,11 @@ impl State {
             let is_new = keys.last().is_none_or(|(last, _)| *last != key);
             if is_new && rights.may(verb, Kind::Config, name) {
                 let current = config.current_version().filter(|_| verb == Verb::Read);
-                let sizes = [ENTRY_BYTES, key.len(), current.map_or(0, |version| version.sealed.value_len())];
+                let sizes = [
+                    ENTRY_BYTES,
+                    key.len(),
+                    current.map_or(0, |version| version.sealed.value_len()),
+                ];
                 bytes = sizes.into_iter().fold(bytes, usize::saturating_add);
                 keys.push((key, config));
             }
@@ -78,7 +82,7 @@ impl State {
         Ok(keys)
     }
 
-    pub(super) fn keys_under(&self, prefix: &KeyPrefix) -> impl Iterator<Item = &Arc<Versioned>> {
+    pub(super) fn keys_under(&self, prefix: &KeyPrefix) -> impl Iterator<Item = &Arc<Secret>> {
         let start = prefix.path();
         let entries = self.configs().named_from(&start, None);
         entries.take_while(move |(name, _)| name.starts_with(&start)).map(|(_, config)| config)
@@ -94,7 +98,9 @@ impl State {
         };
         let freed =
             config.current_version().filter(|_| config.tags.len() == 1 && !self.is_watched(config));
-        bytes.saturating_sub(freed.map_or(0, |version| version_bytes(&version.sealed, &version.form)))
+        bytes.saturating_sub(
+            freed.map_or(0, |version| version_bytes(&version.sealed, &version.form)),
+        )
     }
 
     pub(super) fn act_on_consul_keys(
@@ -125,7 +131,7 @@ impl State {
             Some(before) if before.id == id && number >= before.next => before,
             None if number == 1 && self.configs().get(id).is_none() => {
                 stamp.event(Class::Config.into(), EventAction::Create, id, name.shared());
-                let mut config = Versioned::first(id, stamp.meta(), name, sealed, form);
+                let mut config = Secret::first(id, stamp.meta(), name, sealed, form);
                 config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
                 self.note_key_written(stamp, Class::Config, &mut config);
                 self.configs.insert(config);
@@ -167,7 +173,7 @@ impl State {
 
     /// Sets the creation index and drops the replaced version if an object that is about to be
     /// stored is a key. Every API's writes pass through here.
-    pub(super) fn note_key_written(&self, stamp: &Stamp, class: Class, object: &mut Versioned) {
+    pub(super) fn note_key_written(&self, stamp: &Stamp, class: Class, object: &mut Secret) {
         if !is_key(class, &object.name) {
             return;
         }
@@ -178,7 +184,7 @@ impl State {
     }
 
     /// Drops the previous version, unless a grant refers to it or a task still holds it.
-    pub(super) fn drop_previous(&self, class: Class, object: &mut Versioned) {
+    pub(super) fn drop_previous(&self, class: Class, object: &mut Secret) {
         let previous = object.tags.get(&VersionLabel::previous());
         if previous.is_some_and(|number| !self.pins(object).contains(&number)) {
             object.tags.remove(&VersionLabel::previous());
@@ -191,7 +197,7 @@ fn require_index(cas: Option<u64>, index: u64) -> Result<(), Refusal> {
     if cas.is_some_and(|cas| cas != index) { Err(Refusal::OutOfSequence) } else { Ok(()) }
 }
 
-fn require_replaceable(config: &Versioned, number: u32) -> Result<(), AccessRefusal> {
+fn require_replaceable(config: &Secret, number: u32) -> Result<(), AccessRefusal> {
     let name = &config.name;
     // Changing a template needs more rights than a write of a key checks.
     check_key_settings(Class::Config, name, config.is_template, VersionLimit::ONE)?;

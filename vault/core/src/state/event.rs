@@ -37,7 +37,7 @@ pub struct Event {
 /// A changed attribute of an object. Attribute names match those in Swarm's events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    pub what: &'static str,
+    pub attribute: &'static str,
     pub old: String,
     pub new: String,
 }
@@ -62,7 +62,7 @@ fn changes<const COUNT: usize>(
 ) -> Option<Arc<[Change]>> {
     let changed = attributes.into_iter().filter(|(_, old, new)| old != new);
     let changed: Arc<[Change]> =
-        changed.map(|(attribute, old, new)| Change { what: attribute, old, new }).collect();
+        changed.map(|(attribute, old, new)| Change { attribute, old, new }).collect();
     Some(changed).filter(|changed| !changed.is_empty())
 }
 
@@ -81,7 +81,9 @@ pub(crate) fn changes_of_node(before: &Node, after: &Node) -> Option<Arc<[Change
         NodeStatus::Down => "down",
         NodeStatus::Ready => "ready",
     };
-    let old_and_new = |describe: &dyn Fn(&Node) -> &'static str| (describe(before).into(), describe(after).into());
+    let old_and_new = |describe: &dyn Fn(&Node) -> &'static str| {
+        (describe(before).into(), describe(after).into())
+    };
     let (old_role, new_role) = old_and_new(&role);
     let (old_state, new_state) = old_and_new(&state);
     let (old, new) = old_and_new(&availability);
@@ -101,7 +103,7 @@ pub(crate) fn changes_of_service(before: &Service, after: &Service) -> Option<Ar
         if service.spec.is_global() { String::new() } else { service.spec.replicas.to_string() }
     };
     let state = |service: &Service| {
-        service.update.as_ref().map_or_else(String::new, |update| update.state_word().to_owned())
+        service.update.as_ref().map_or_else(String::new, |update| update.state_name().to_owned())
     };
     changes([
         ("image", image(before), image(after)),

@@ -8,7 +8,7 @@ use crate::labels::Labels;
 use crate::limits::FILTERS_MAX;
 use crate::name::{Folded, PATH_BYTES_MAX};
 use crate::secret::expiry::ExpiryFilter;
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::time::Timestamp;
 
 /// Limits on a search, which reads every name and label once for each word.
@@ -95,8 +95,9 @@ impl Filters {
     }
 
     /// Returns whether a secret matches one of the `expires` filters, if there are any.
-    pub fn admit_expiry(&self, secret: &Versioned, now: Timestamp) -> bool {
-        self.expires.is_empty() || self.expires.iter().any(|filter| filter.admits(secret.deadline(), now))
+    pub fn admit_expiry(&self, secret: &Secret, now: Timestamp) -> bool {
+        self.expires.is_empty()
+            || self.expires.iter().any(|filter| filter.admits(secret.deadline(), now))
     }
 
     /// Returns whether an object matches the ID, name, label and search filters.
@@ -106,18 +107,18 @@ impl Filters {
         let by_id = self.id_prefixes.iter().any(|prefix| id.as_str().starts_with(prefix));
         let by_prefix = || self.name_prefixes.iter().any(|prefix| name.starts_with(prefix));
         let by_name = || self.names.contains(name);
-        let has_label = |(key, value): &(String, Option<String>)| match (labels.as_map().get(key), value)
-        {
-            (Some(actual), Some(expected)) => actual == expected,
-            (actual, None) => actual.is_some(),
-            (None, Some(_)) => false,
-        };
+        let has_label =
+            |(key, value): &(String, Option<String>)| match (labels.as_map().get(key), value) {
+                (Some(actual), Some(expected)) => actual == expected,
+                (actual, None) => actual.is_some(),
+                (None, Some(_)) => false,
+            };
         (is_unfiltered || by_id || by_prefix() || by_name())
             && self.labels.iter().all(has_label)
-            && self.finds(name, labels)
+            && self.matches_search(name, labels)
     }
 
-    fn finds(&self, name: &Folded, labels: &Labels) -> bool {
+    fn matches_search(&self, name: &Folded, labels: &Labels) -> bool {
         if self.words.is_empty() {
             return true;
         }

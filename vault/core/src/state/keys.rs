@@ -185,7 +185,10 @@ mod tests {
     #[test]
     fn stale_reseal_does_not_overwrite_new_unlock_key() {
         let reseal = |kind, sealed| {
-            Action::Keys(KeysAction::Reseal(vec![Resealed { what: SealedAt::Own(kind), sealed }]))
+            Action::Keys(KeysAction::Reseal(vec![Resealed {
+                location: SealedAt::Own(kind),
+                sealed,
+            }]))
         };
         let mut state = state_after([
             Action::Keys(KeysAction::SetAutolock(Some(key(1, 1)))),

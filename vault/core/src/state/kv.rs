@@ -10,7 +10,7 @@ use super::{Stamp, State};
 use crate::access::{Kind, RequiredRight, Verb};
 use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
 use crate::labels::Labels;
-use crate::secret::{Class, VersionLimit, Versioned, object_bytes, version_bytes};
+use crate::secret::{Class, Secret, VersionLimit, object_bytes, version_bytes};
 use crate::state::command::{NewVersion, Outcome, Refusal};
 
 impl State {
@@ -42,7 +42,10 @@ impl State {
             KvAction::Put(put) => {
                 let ids = [put.key.id].into_iter();
                 let mut extra = self.needs_to_switch(Class::Secret, ids);
-                if put.origin.is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some()) {
+                if put
+                    .origin
+                    .is_some_and(|origin| origin.is_destroyed || origin.deleted_at.is_some())
+                {
                     extra.push(RequiredRight::new(
                         Verb::Remove,
                         Kind::Secret,
@@ -72,7 +75,8 @@ impl State {
         let (key, bytes) = match action {
             KvAction::Put(put) => (&put.key, version_bytes(&put.sealed, &put.form)),
             KvAction::Configure(key, _, labels) => {
-                let old = self.secrets().get(key.id).map_or(0, |secret| secret.labels.memory_bytes());
+                let old =
+                    self.secrets().get(key.id).map_or(0, |secret| secret.labels.memory_bytes());
                 (key, labels.as_ref().map_or(0, Labels::memory_bytes).saturating_sub(old))
             }
             KvAction::Mark(..)
@@ -86,19 +90,21 @@ impl State {
 
     /// Returns a copy of the secret that an action was prepared for, or a new secret without
     /// versions.
-    fn secret_at(&self, stamp: &Stamp, key: &Key) -> Result<Versioned, Refusal> {
+    fn secret_at(&self, stamp: &Stamp, key: &Key) -> Result<Secret, Refusal> {
         match (self.secrets().by_name(&key.name.folded()), key.seen) {
-            (Some(secret), Some(seen_index)) if (secret.id, secret.meta.version_index) == (key.id, seen_index) => {
-                Ok(Versioned::clone(secret))
+            (Some(secret), Some(seen_index))
+                if (secret.id, secret.meta.version_index) == (key.id, seen_index) =>
+            {
+                Ok(Secret::clone(secret))
             }
             (None, None) if self.secrets().get(key.id).is_none() => {
-                Ok(Versioned::empty(key.id, stamp.meta(), key.name.clone()))
+                Ok(Secret::empty(key.id, stamp.meta(), key.name.clone()))
             }
             _ => Err(Refusal::NumberTaken),
         }
     }
 
-    fn store(&mut self, stamp: &mut Stamp, key: &Key, secret: Versioned) {
+    fn store(&mut self, stamp: &mut Stamp, key: &Key, secret: Secret) {
         if key.seen.is_some() {
             return self.put(stamp, Class::Secret, vec![secret]);
         }
@@ -143,7 +149,7 @@ impl State {
     }
 
     /// Checks the conditions for a write. Clients match on the text of the check-and-set errors.
-    fn require_replaceable(&self, secret: &Versioned, cas: Option<i64>) -> Result<(), Refusal> {
+    fn require_replaceable(&self, secret: &Secret, cas: Option<i64>) -> Result<(), Refusal> {
         let refusal = match cas {
             Some(number) if number != i64::from(secret.current()) => {
                 invalid("check-and-set parameter did not match the current version")

@@ -65,7 +65,7 @@ impl State {
         let raft_id = (node.role == Role::Manager).then_some(stamp.index);
         // Mark the node as just seen, so that a root CA rotation waits for it while it is still
         // joining.
-        let trust = NodeTrust { heard_secs: stamp.at.secs(), ..node.trust };
+        let trust = NodeTrust { last_seen_secs: stamp.at.secs(), ..node.trust };
         let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
         stamp.event(ObjectKind::Node, EventAction::Create, id.object(), joined.hostname.as_str());
         self.record_issued(stamp.at, &joined.certificate);
@@ -146,7 +146,7 @@ impl State {
         let now_secs = now.secs();
         let last_secs = node.certificate_expiry_secs.max(node.trust.rejoin_deadline_secs);
         let Some(cluster) = self.cluster.as_mut() else { return };
-        let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
+        let was_missed = node.status == NodeStatus::Down || node.trust.last_seen_secs > last_secs;
         if node.role == Role::Manager && last_secs < now_secs && !was_missed {
             let resumed_at_secs = cluster.roots.resumed_at_secs;
             // The grace period for expired certificates starts when the first manager comes back.
@@ -173,7 +173,9 @@ impl State {
         }
         self.refuse_signer(issued.issuer)?;
         let mut pins = match proven_key {
-            Some(proven_key) if !node.accepts_key(proven_key) => return Err(Refusal::KeyRetired { id }),
+            Some(proven_key) if !node.accepts_key(proven_key) => {
+                return Err(Refusal::KeyRetired { id });
+            }
             // Keep the key in use, and drop any key that was certified earlier but never used.
             Some(proven_key) => vec![proven_key],
             // Older log entries do not record which key was used.
@@ -188,7 +190,7 @@ impl State {
             issued;
         self.record_issued(stamp.at, &certificate);
         let engine = node.engine.as_ref().map(|_| Engine { request });
-        let trust = NodeTrust { issuer, asked_secs: None, ..node.trust };
+        let trust = NodeTrust { issuer, renewal_requested_secs: None, ..node.trust };
         let seat = Seat { is_key_due: node.seat.peer_key.is_some(), ..node.seat };
         let node = Node { seat, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
         self.change_node(stamp, node);
@@ -197,8 +199,9 @@ impl State {
 
     /// Returns whether the key that a node authenticated with (`proven_key`) is its newest key, and the
     /// node still has older keys that can now be retired.
-    pub fn has_former_keys(&self, id: NodeId, proven_key: KeyPin) -> bool {
-        let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven_key);
+    pub fn has_old_keys(&self, id: NodeId, proven_key: KeyPin) -> bool {
+        let is_newest =
+            |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven_key);
         self.node(id).is_some_and(is_newest)
     }
 
@@ -334,7 +337,8 @@ impl State {
     }
 
     pub(super) fn force_new_cluster(&mut self, stamp: &mut Stamp, survivor_id: NodeId) -> Outcome {
-        let others: Vec<_> = self.managers().filter(|node| node.id != survivor_id).cloned().collect();
+        let others: Vec<_> =
+            self.managers().filter(|node| node.id != survivor_id).cloned().collect();
         for other in others {
             self.revoke_certificates(stamp.at, other.id, Some(Role::Manager));
             let fenced = Node {
@@ -352,8 +356,8 @@ impl State {
             // caller then registers a new peer key.
             self.nodes.insert(Node { seat: Seat::default(), ..survivor });
         }
-        self.lose_manager(stamp.index);
-        self.tokens.revoke_known(stamp.at, Some(Role::Manager));
+        self.handle_manager_loss(stamp.index);
+        self.tokens.revoke_all(stamp.at, Some(Role::Manager));
         self.workload_index = stamp.index;
         Outcome::Done
     }
@@ -370,7 +374,7 @@ impl State {
             // Keep the version index, so that a status change does not make an operator's update
             // fail.
             let mut changed = Node { status, ..Node::clone(node) };
-            changed.trust.heard_secs = stamp.at.secs();
+            changed.trust.last_seen_secs = stamp.at.secs();
             self.put_node(stamp, changed);
             self.workload_index = stamp.index;
         }
@@ -427,7 +431,8 @@ impl State {
             let matches = node.hostname == reference || node.id.as_str().starts_with(reference);
             matches && !reference.is_empty()
         };
-        let candidates: Vec<_> = self.nodes.values().filter(is_match).take(NODES_NAMED_MAX).collect();
+        let candidates: Vec<_> =
+            self.nodes.values().filter(is_match).take(NODES_NAMED_MAX).collect();
         let reference = reference.to_owned();
         match candidates.as_slice() {
             [] => Err(Refusal::NotFound { kind: ObjectKind::Node, reference }),

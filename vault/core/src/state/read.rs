@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{State, Tasks, Values};
+use super::{SecretTable, State, Tasks};
 use crate::cluster::Cluster;
 use crate::cluster::pending_actions::PendingActions;
 use crate::feature::Level;
@@ -11,9 +11,9 @@ use crate::id::{NodeId, ObjectId};
 use crate::keys::seal::{Epoch, KeyDigest, SealContext, Sealed, SealedAt};
 use crate::node::Node;
 use crate::secret::driver::Driver;
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::service::Service;
-use crate::state::command::outcome_cache::Requests;
+use crate::state::command::outcome_cache::OutcomeCache;
 use crate::state::table::Table;
 use crate::time::Timestamp;
 use crate::workload::Workload;
@@ -57,8 +57,8 @@ impl State {
 
     /// Returns the requested data key epoch. New values will be sealed under this epoch once its
     /// key has been generated.
-    pub fn wanted_epoch(&self) -> Epoch {
-        self.wanted_epoch
+    pub fn requested_epoch(&self) -> Epoch {
+        self.requested_epoch
     }
 
     /// Returns the oldest epoch whose data key may still be needed to decrypt a stored value.
@@ -76,8 +76,8 @@ impl State {
     /// (`available`). Epochs newer than the current one are left out, except for the target epoch of a
     /// key rotation that is in progress.
     pub fn epochs_kept(&self, available: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
-        let is_rotating = self.wanted_epoch != self.oldest_epoch;
-        let next = is_rotating.then_some(self.wanted_epoch);
+        let is_rotating = self.requested_epoch != self.oldest_epoch;
+        let next = is_rotating.then_some(self.requested_epoch);
         available.filter(|epoch| *epoch <= self.epoch).chain(next).collect()
     }
 
@@ -110,7 +110,7 @@ impl State {
         self.epoch
     }
 
-    pub fn secrets(&self) -> &Table<Versioned> {
+    pub fn secrets(&self) -> &Table<Secret> {
         self.secrets.table()
     }
 
@@ -124,17 +124,17 @@ impl State {
         self.drivers.get(&id)
     }
 
-    pub fn configs(&self) -> &Table<Versioned> {
+    pub fn configs(&self) -> &Table<Secret> {
         self.configs.table()
     }
 
     /// Returns all secrets or all configs, depending on `class`.
-    pub fn of_class(&self, class: Class) -> &Table<Versioned> {
+    pub fn of_class(&self, class: Class) -> &Table<Secret> {
         self.values(class).table()
     }
 
     /// Returns the objects that have a canary in progress.
-    pub fn canaries(&self, class: Class) -> impl Iterator<Item = &Arc<Versioned>> {
+    pub fn canaries(&self, class: Class) -> impl Iterator<Item = &Arc<Secret>> {
         self.values(class).canaries()
     }
 
@@ -145,15 +145,15 @@ impl State {
     }
 
     /// Like `memory_bytes`, but includes services and node labels. Iterates over all services.
-    pub fn whole_memory_bytes(&self) -> u64 {
+    pub fn total_memory_bytes(&self) -> u64 {
         let services = self.services().iter().map(|service| service.memory_bytes());
         services.chain([self.nodes.label_bytes()]).fold(self.memory_bytes(), u64::saturating_add)
     }
 
     /// Returns all sealed values other than secrets and configs, with their locations and contexts.
-    pub fn own_sealed(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
+    pub fn internal_sealed(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
         self.cluster.iter().flat_map(|cluster| {
-            cluster.own().chain(self.workload.keys.iter().map(|(id, key)| {
+            cluster.sealed_values().chain(self.workload.keys.iter().map(|(id, key)| {
                 (SealedAt::Workload(*id), Workload::seal_context(cluster.id, *id), &key.sealed)
             }))
         })
@@ -161,14 +161,14 @@ impl State {
 
     /// Counts the values sealed under older epochs, which a rotation still has to re-encrypt.
     pub fn sealed_before(&self, epoch: Epoch) -> u64 {
-        let internal = self.own_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
+        let internal = self.internal_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
         let internal = u64::try_from(internal).unwrap_or(u64::MAX);
         let values =
             self.secrets.sealed_before(epoch).saturating_add(self.configs.sealed_before(epoch));
         internal.saturating_add(values).saturating_add(self.trash.sealed_before(epoch))
     }
 
-    pub(super) fn values(&self, class: Class) -> &Values {
+    pub(super) fn values(&self, class: Class) -> &SecretTable {
         match class {
             Class::Secret => &self.secrets,
             Class::Config => &self.configs,
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// Returns the cached outcomes of recent requests.
-    pub fn requests(&self) -> &Requests {
+    pub fn requests(&self) -> &OutcomeCache {
         &self.requests
     }
 }

@@ -29,7 +29,7 @@ use crate::limits::VERSION_LABELS_MAX;
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryResult;
 use crate::secret::expiry::ExpiryChange;
-use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::secret::{Class, Secret, Version, VersionLabel, VersionRef};
 use crate::service::Grant;
 use crate::state::command::{
     DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
@@ -40,9 +40,9 @@ use crate::state::table::Table;
 
 /// The table of either secrets or configs, with a running total of their memory usage.
 #[derive(Clone, Debug)]
-pub struct Values {
+pub struct SecretTable {
     class: Class,
-    table: Table<Versioned>,
+    table: Table<Secret>,
     /// The secrets that have a rotation schedule.
     scheduled: imbl::OrdSet<ObjectId>,
     memory_bytes: u64,
@@ -53,7 +53,7 @@ pub struct Values {
     pub(super) expiring: ExpiryIndex,
 }
 
-impl Values {
+impl SecretTable {
     pub(super) fn of(class: Class) -> Self {
         let by_epoch = imbl::OrdMap::new();
         let canaries = imbl::OrdSet::new();
@@ -68,11 +68,11 @@ impl Values {
         }
     }
 
-    pub(super) fn table(&self) -> &Table<Versioned> {
+    pub(super) fn table(&self) -> &Table<Secret> {
         &self.table
     }
 
-    pub(super) fn canaries(&self) -> impl Iterator<Item = &Arc<Versioned>> {
+    pub(super) fn canaries(&self) -> impl Iterator<Item = &Arc<Secret>> {
         self.canaries.iter().filter_map(|id| self.table.get(*id))
     }
 
@@ -84,7 +84,7 @@ impl Values {
         self.by_epoch.range(..epoch.0).map(|(_, count)| *count).fold(0, u64::saturating_add)
     }
 
-    pub(super) fn insert(&mut self, object: Versioned) {
+    pub(super) fn insert(&mut self, object: Secret) {
         self.memory_bytes = self.memory_bytes.saturating_add(object.memory_bytes());
         for version in &object.versions {
             let count = self.by_epoch.entry(version.sealed.epoch.0).or_default();
@@ -116,7 +116,7 @@ impl Values {
     }
 
     /// Subtracts a removed or replaced object from the totals.
-    fn forget(&mut self, before: &Versioned) {
+    fn forget(&mut self, before: &Secret) {
         self.expiring.remove(before);
         self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
         for version in &before.versions {
@@ -130,7 +130,7 @@ impl Values {
         }
     }
 
-    pub(super) fn get(&self, id: ObjectId) -> Result<&Arc<Versioned>, Refusal> {
+    pub(super) fn get(&self, id: ObjectId) -> Result<&Arc<Secret>, Refusal> {
         self.table.get(id).ok_or_else(|| not_found(self.class, id))
     }
 
@@ -140,7 +140,7 @@ impl Values {
 }
 
 /// Rejects a request that names an object twice, since it is unclear which entry should win.
-fn named_once(values: &Values, ids: impl Iterator<Item = ObjectId>) -> Result<(), Refusal> {
+fn named_once(values: &SecretTable, ids: impl Iterator<Item = ObjectId>) -> Result<(), Refusal> {
     let mut seen = BTreeSet::new();
     for id in ids {
         if !seen.insert(id) {
@@ -153,11 +153,11 @@ fn named_once(values: &Values, ids: impl Iterator<Item = ObjectId>) -> Result<()
 
 impl State {
     /// Returns the secrets that have a rotation schedule.
-    pub fn scheduled(&self) -> impl Iterator<Item = &Arc<Versioned>> {
+    pub fn scheduled(&self) -> impl Iterator<Item = &Arc<Secret>> {
         self.secrets.scheduled.iter().filter_map(|id| self.secrets.table.get(*id))
     }
 
-    pub(super) fn values_mut(&mut self, class: Class) -> &mut Values {
+    pub(super) fn values_mut(&mut self, class: Class) -> &mut SecretTable {
         match class {
             Class::Secret => &mut self.secrets,
             Class::Config => &mut self.configs,
@@ -206,11 +206,11 @@ impl State {
                 new;
             self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
             stamp.event(class.into(), EventAction::Create, id, name.shared());
-            let mut object = Versioned::first(id, stamp.meta(), name, sealed, form);
+            let mut object = Secret::first(id, stamp.meta(), name, sealed, form);
             self.schedule_deletion(class, &mut object, 1);
             object.change_expiry(1, expiry);
             self.note_key_written(stamp, class, &mut object);
-            self.values_mut(class).insert(Versioned { labels, limit, is_template, ..object });
+            self.values_mut(class).insert(Secret { labels, limit, is_template, ..object });
         }
         Ok(Outcome::Created(ids))
     }
@@ -283,9 +283,9 @@ impl State {
         &self,
         stamp: &Stamp,
         class: Class,
-        before: &Versioned,
+        before: &Secret,
         version: NewVersion,
-    ) -> Result<Versioned, Refusal> {
+    ) -> Result<Secret, Refusal> {
         let NewVersion { number, sealed, form, activate, canary, label, expires, .. } = version;
         before.refuse_during_round()?;
         refuse_object_template(before.is_template, &form)?;
@@ -318,7 +318,7 @@ impl State {
 
     /// Returns the numbers of the object's versions that service grants refer to, either directly
     /// or through a version label.
-    pub(super) fn pins(&self, object: &Versioned) -> BTreeSet<u32> {
+    pub(super) fn pins(&self, object: &Secret) -> BTreeSet<u32> {
         let grants = self.grants_of(object.id);
         grants.filter_map(|grant| Some(object.resolve(&grant.version)?.number)).collect()
     }
@@ -344,7 +344,7 @@ impl State {
         named_once(values, targets.iter().map(|(id, _)| *id))?;
         let mut changed = Vec::new();
         for (id, reference) in targets {
-            let mut object = Versioned::clone(values.get(id)?);
+            let mut object = Secret::clone(values.get(id)?);
             object.refuse_during_round()?;
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
@@ -375,7 +375,7 @@ impl State {
         let mut changed = Vec::new();
         let mut steps = Vec::new();
         for id in ids {
-            let mut object = Versioned::clone(values.get(id)?);
+            let mut object = Secret::clone(values.get(id)?);
             object.refuse_during_round()?;
             let step = self.plan_rollback(class, &object)?;
             if !step.was_canary {
@@ -401,7 +401,7 @@ impl State {
         request: DestroyVersion,
     ) -> Result<Outcome, Refusal> {
         let DestroyVersion { id, number, is_forced } = request;
-        let mut object = Versioned::clone(self.values(class).get(id)?);
+        let mut object = Secret::clone(self.values(class).get(id)?);
         if object.version(number).is_none() {
             return Err(no_version(class, &object, &VersionRef::Number(number)));
         }
@@ -411,7 +411,9 @@ impl State {
         };
         let reason = if object.current() == number {
             Some("the current version: activate another version first".to_owned())
-        } else if object.canary > 0 && object.pending().is_some_and(|version| version.number == number) {
+        } else if object.canary > 0
+            && object.pending().is_some_and(|version| version.number == number)
+        {
             Some("being tested by a canary: roll back to abort the canary first".to_owned())
         } else if self.grants_of(id).any(needs_version) {
             Some("granted to a service by number or label".to_owned())
@@ -421,7 +423,7 @@ impl State {
         if let Some(reason) = reason {
             let kind = class.into();
             let name = object.name;
-            return Err(Refusal::VersionNeeded { kind, name, number, why: reason });
+            return Err(Refusal::VersionNeeded { kind, name, number, reason });
         }
         if !is_forced {
             self.refuse_held(class, &object, number)?;
@@ -443,7 +445,7 @@ impl State {
         class: Class,
         update: UpdateObject,
     ) -> Result<Outcome, Refusal> {
-        let mut object = Versioned::clone(self.values(class).get(update.id)?);
+        let mut object = Secret::clone(self.values(class).get(update.id)?);
         if update.expected.is_some_and(|index| index != object.meta.version_index) {
             return Err(Refusal::OutOfSequence);
         }
@@ -465,7 +467,7 @@ impl State {
     }
 
     /// Stores changed objects, replacing their old records.
-    pub(super) fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Versioned>) {
+    pub(super) fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Secret>) {
         self.put_with(stamp, class, changed, &CanaryResult::Aborted);
     }
 
@@ -475,7 +477,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         class: Class,
-        changed: Vec<Versioned>,
+        changed: Vec<Secret>,
         canary: &CanaryResult,
     ) {
         for mut object in changed {
@@ -503,7 +505,7 @@ impl State {
 
     /// Returns whether nodes or controllers must react to a change of this object. Waking them for
     /// any other change would recompute every node's assignments for nothing.
-    pub(super) fn is_watched(&self, object: &Versioned) -> bool {
+    pub(super) fn is_watched(&self, object: &Secret) -> bool {
         let id = object.id;
         object.canary > 0
             || self.services_granted(id).next().is_some()
@@ -526,7 +528,7 @@ impl State {
     /// Stores a re-encrypted value. Skips it if the value has since been changed or removed, or
     /// already uses a key at least as new.
     fn reseal(&mut self, resealed: Resealed) {
-        let Resealed { what: location, sealed } = resealed;
+        let Resealed { location, sealed } = resealed;
         match location {
             SealedAt::Own(_) | SealedAt::Root(_) => {
                 let Some(cluster) = &self.cluster else { return };
@@ -555,9 +557,10 @@ impl State {
                 let Some(object) = self.values(class).table.get(id) else {
                     return self.reseal_deleted(id, number, sealed);
                 };
-                let mut object = Versioned::clone(object);
+                let mut object = Secret::clone(object);
                 let version = object.versions.iter_mut().find(|version| version.number == number);
-                if let Some(version) = version.filter(|version| version.sealed.epoch < sealed.epoch) {
+                if let Some(version) = version.filter(|version| version.sealed.epoch < sealed.epoch)
+                {
                     version.sealed = sealed;
                     self.values_mut(class).insert(object);
                 }

@@ -14,7 +14,7 @@ use crate::access::{SubjectName, Verb};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
-use crate::secret::{Class, Meta, VersionRef, Versioned};
+use crate::secret::{Class, Meta, Secret, VersionRef};
 use crate::service::task::Task;
 use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
@@ -57,7 +57,7 @@ impl State {
         }
         let before = Arc::new(service.spec.clone());
         let old_previous = service.previous.clone();
-        let changed = self.changed(stamp, service, *spec, Cause::Spec, String::new())?;
+        let changed = self.with_new_spec(stamp, service, *spec, Cause::Spec, String::new())?;
         // Repeating an update must not overwrite the rollback target.
         let is_unchanged = changed.spec == *before;
         let (previous, changed_by) = if is_unchanged {
@@ -86,7 +86,7 @@ impl State {
         let previous_spec = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
         let previous = Some(Arc::new(service.spec.clone()));
         let changed_by = stamp.author.clone();
-        let changed = self.changed(
+        let changed = self.with_new_spec(
             stamp,
             service,
             ServiceSpec::clone(&previous_spec),
@@ -106,7 +106,7 @@ impl State {
     pub(super) fn rerun_job(&mut self, stamp: &mut Stamp, id: ServiceId) -> Result<(), Refusal> {
         let job = self.service_at_version(id, None)?;
         let spec = job.spec.clone();
-        let job = self.changed(stamp, job, spec, Cause::Spec, String::new())?;
+        let job = self.with_new_spec(stamp, job, spec, Cause::Spec, String::new())?;
         self.put_service(stamp, EventAction::Update, job);
         Ok(())
     }
@@ -122,7 +122,7 @@ impl State {
 
     /// Returns the service with a new spec. Tasks that already run an identical spec are kept, but
     /// a job always runs again.
-    fn changed(
+    fn with_new_spec(
         &self,
         stamp: &Stamp,
         service: Service,
@@ -135,9 +135,10 @@ impl State {
             self.require_certifiable(&spec)?;
         }
         let spec = self.resolve_grants(spec)?;
-        let mut specs = service.former.clone();
+        let mut specs = service.earlier_specs.clone();
         specs.insert(service.spec_index, Arc::clone(&service.spec.task));
-        let matching_index = specs.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
+        let matching_index =
+            specs.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
         let spec_index = matching_index.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
         let running = || {
             let tasks = self.tasks.of_service(service.id);
@@ -145,7 +146,9 @@ impl State {
         };
         let used: BTreeSet<u64> = running().collect();
         let current_index = service.spec_index;
-        specs.retain(|index, _| *index != spec_index && (*index == current_index || used.contains(index)));
+        specs.retain(|index, _| {
+            *index != spec_index && (*index == current_index || used.contains(index))
+        });
         while specs.len() > FORMER_SPECS_MAX {
             specs.pop_first();
         }
@@ -155,11 +158,13 @@ impl State {
             _ if spec.is_job() => None,
             // An update is still in progress, and the task spec has not changed.
             Some(update) if !is_new && update.is_in_progress() => Some(update),
-            _ if is_new || has_outdated => Some(Update::started(stamp.index, stamp.at, cause, message)),
+            _ if is_new || has_outdated => {
+                Some(Update::started(stamp.index, stamp.at, cause, message))
+            }
             // No task needs replacing, so the status of the last finished update still applies.
             update => update.filter(|update| update.progress == Progress::Done),
         };
-        Ok(Service { spec, spec_index, former: specs, update, ..service })
+        Ok(Service { spec, spec_index, earlier_specs: specs, update, ..service })
     }
 
     /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
@@ -202,7 +207,7 @@ impl State {
     }
 
     /// Returns the object that a grant refers to, if its name still matches.
-    pub(super) fn granted_object(&self, grant: &Grant) -> Option<&Arc<Versioned>> {
+    pub(super) fn granted_object(&self, grant: &Grant) -> Option<&Arc<Secret>> {
         self.of_class(grant.class).get(grant.object).filter(|object| object.name == grant.name)
     }
 
@@ -215,7 +220,8 @@ impl State {
         if let Some(before) = before {
             self.forget_grants(&before);
             // A task whose spec is dropped has no known port.
-            let drops_spec = before.former.keys().any(|index| service.task_spec(*index).is_none());
+            let drops_spec =
+                before.earlier_specs.keys().any(|index| service.task_spec(*index).is_none());
             let old = &before.spec;
             let new = &service.spec;
             if drops_spec || old.name != new.name || old.labels != new.labels {
@@ -273,7 +279,7 @@ impl State {
 
     /// Returns the services whose current spec refers to this secret or config.
     pub(super) fn services_granted(&self, secret: ObjectId) -> impl Iterator<Item = &Arc<Service>> {
-        let first = (secret, ServiceId::from(ObjectId::LEAST));
+        let first = (secret, ServiceId::from(ObjectId::MIN));
         let granted = self.granted.range(first..).take_while(move |(id, _)| *id == secret);
         granted.filter_map(|(_, service)| self.services.get(service.object()))
     }
@@ -292,7 +298,8 @@ impl State {
         since: u64,
         transition: UpdateTransition,
     ) {
-        let Some(service) = self.services.get(id.object()).map(|service| Service::clone(service)) else {
+        let Some(service) = self.services.get(id.object()).map(|service| Service::clone(service))
+        else {
             return;
         };
         if service.update.as_ref().map_or(0, |update| update.since) != since {
@@ -307,12 +314,12 @@ impl State {
                 Service { update, ..service }
             }
             (UpdateTransition::Finish, Some(update)) => {
-                let message = format!("{} completed", update.word());
-                let update = Some(ended(update, stamp, Progress::Done, message));
+                let message = format!("{} completed", update.kind_name());
+                let update = Some(end_update(update, stamp, Progress::Done, message));
                 Service { update, ..service }
             }
             (UpdateTransition::Pause(task), Some(update)) => {
-                paused(stamp, service, update, task, "")
+                pause_update(stamp, service, update, task, "")
             }
             (UpdateTransition::RollBack(task), Some(update)) => {
                 self.auto_rollback(stamp, service, update, task)
@@ -337,8 +344,10 @@ impl State {
     ) -> Option<SubjectName> {
         let author = service.changed_by.clone()?;
         let rights = self.policy.rights_of_subject(&author, now);
-        let granted: BTreeSet<_> = service.spec.task.grants.iter().map(|grant| grant.object).collect();
-        let mut regained = previous_spec.task.grants.iter().filter(|grant| !granted.contains(&grant.object));
+        let granted: BTreeSet<_> =
+            service.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let mut regained =
+            previous_spec.task.grants.iter().filter(|grant| !granted.contains(&grant.object));
         let lacks_value =
             regained.any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()));
         let lacks_profile = previous_spec.task.certificates != service.spec.task.certificates
@@ -356,24 +365,24 @@ impl State {
         task: TaskId,
     ) -> Service {
         let Some(previous_spec) = service.previous.clone() else {
-            return paused(stamp, service, update, task, "");
+            return pause_update(stamp, service, update, task, "");
         };
         if only_removes_secrets(&previous_spec.task, &service.spec.task) {
             let reason = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
-            return paused(stamp, service, update, task, reason);
+            return pause_update(stamp, service, update, task, reason);
         }
         if let Some(author) = self.author_without_right(&service, &previous_spec, stamp.at) {
             let reason = format!(
                 "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
             );
-            return paused(stamp, service, update, task, &reason);
+            return pause_update(stamp, service, update, task, &reason);
         }
-        match self.changed(
+        match self.with_new_spec(
             stamp,
             service.clone(),
             ServiceSpec::clone(&previous_spec),
             Cause::Rollback,
-            failure_message(update.word(), "rolled back", task),
+            failure_message(update.kind_name(), "rolled back", task),
         ) {
             // Bump the version index, so that a client that read the failed spec cannot
             // accidentally restore it with its next update.
@@ -383,7 +392,7 @@ impl State {
             }
             Err(refusal) => {
                 let reason = format!("; it cannot be rolled back: {refusal}");
-                paused(stamp, service, update, task, &reason)
+                pause_update(stamp, service, update, task, &reason)
             }
         }
     }
@@ -404,9 +413,15 @@ fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
     covers(before, after) && !covers(after, before)
 }
 
-fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, reason: &str) -> Service {
-    let message = failure_message(update.word(), "paused", task) + reason;
-    let update = Some(ended(update, stamp, Progress::Paused, message));
+fn pause_update(
+    stamp: &Stamp,
+    service: Service,
+    update: Update,
+    task: TaskId,
+    reason: &str,
+) -> Service {
+    let message = failure_message(update.kind_name(), "paused", task) + reason;
+    let update = Some(end_update(update, stamp, Progress::Paused, message));
     Service { update, ..service }
 }
 
@@ -415,6 +430,6 @@ fn failure_message(operation: &str, outcome: &str, task: TaskId) -> String {
     format!("{operation} {outcome} due to failure or early termination of task {task}")
 }
 
-fn ended(update: Update, stamp: &Stamp, progress: Progress, message: String) -> Update {
+fn end_update(update: Update, stamp: &Stamp, progress: Progress, message: String) -> Update {
     Update { progress, ended_at: Some(stamp.at), message, ..update }
 }

@@ -182,7 +182,8 @@ fn action(state: &State, step: &SimCommand) -> Action {
             })]))
         }
         SimCommand::Hold(n, secret, newest) => {
-            let versions = state.secrets().get(id(*secret)).map_or(&[][..], |secret| &secret.versions);
+            let versions =
+                state.secrets().get(id(*secret)).map_or(&[][..], |secret| &secret.versions);
             let mut numbers = versions.iter().map(|version| version.number);
             let version = if *newest { numbers.next_back() } else { numbers.next() };
             let held = version.map(|version| HeldVersion::new(id(*secret), version));
@@ -205,11 +206,16 @@ fn action(state: &State, step: &SimCommand) -> Action {
         SimCommand::Reseal(n, epoch) => {
             let current = state.secrets().get(id(*n)).map_or(1, |secret| secret.current());
             let location = SealedAt::Version(class, id(*n), current);
-            Action::Keys(KeysAction::Reseal(vec![Resealed { what: location, sealed: sealed(*n, *epoch) }]))
+            Action::Keys(KeysAction::Reseal(vec![Resealed {
+                location,
+                sealed: sealed(*n, *epoch),
+            }]))
         }
         SimCommand::CreateService(n, secret, pin) => {
-            let secret_name =
-                state.secrets().get(id(*secret)).map_or_else(|| name(0), |secret| secret.name.clone());
+            let secret_name = state
+                .secrets()
+                .get(id(*secret))
+                .map_or_else(|| name(0), |secret| secret.name.clone());
             let version = pin.map_or(VersionRef::Label(VersionLabel::current()), |number| {
                 VersionRef::Number(number.into())
             });
@@ -262,7 +268,7 @@ fn invariant_names_are_found_whatever_their_case(state: &State) {
 }
 
 fn invariant_cached_totals_are_correct(state: &State) {
-    let memory: u64 = state.with_deleted(Class::Secret).map(Versioned::memory_bytes).sum();
+    let memory: u64 = state.with_deleted(Class::Secret).map(Secret::memory_bytes).sum();
     assert_eq!(state.memory_bytes(), memory);
     let versions = state.with_deleted(Class::Secret).flat_map(|secret| &secret.versions);
     let old = versions.filter(|version| version.sealed.epoch < Epoch(3)).count();
@@ -275,12 +281,16 @@ fn invariant_holder_counts_match_tasks(state: &State) {
         let holders: Vec<_> = state.holders(secret.id).collect();
         for Holder { version, service, tasks } in &holders {
             let held = HeldVersion::new(secret.id, *version);
-            let holding_tasks = state.tasks().of_service(*service).filter(|task| task.held.contains(&held));
+            let holding_tasks =
+                state.tasks().of_service(*service).filter(|task| task.held.contains(&held));
             assert_eq!(u64::try_from(holding_tasks.count()).unwrap(), *tasks, "{held:?}");
         }
         let held = state.tasks().iter().flat_map(|task| &task.held);
         let held = held.filter(|held| held.object == secret.id).count();
-        assert_eq!(holders.iter().map(|holder| holder.tasks).sum::<u64>(), u64::try_from(held).unwrap());
+        assert_eq!(
+            holders.iter().map(|holder| holder.tasks).sum::<u64>(),
+            u64::try_from(held).unwrap()
+        );
     }
     for task in state.tasks().iter().filter(|task| task.status.state.has_ended()) {
         assert!(task.held.is_empty(), "{task:?}");
@@ -291,7 +301,10 @@ fn invariant_holder_counts_match_tasks(state: &State) {
 fn held_versions(state: &State) -> Vec<HeldVersion> {
     let held = state.tasks().iter().flat_map(|task| task.held.iter().copied());
     let exists = |held: &HeldVersion| {
-        state.secrets().get(held.object).is_some_and(|secret| secret.version(held.version).is_some())
+        state
+            .secrets()
+            .get(held.object)
+            .is_some_and(|secret| secret.version(held.version).is_some())
     };
     held.filter(exists).collect()
 }
@@ -306,7 +319,7 @@ fn restored(state: &State) -> State {
     state
         .secrets()
         .iter()
-        .for_each(|secret| builder.versioned(Class::Secret, Versioned::clone(secret)));
+        .for_each(|secret| builder.versioned(Class::Secret, Secret::clone(secret)));
     state.trash().oldest_first().for_each(|deleted| builder.deleted(deleted.clone()));
     state.services().iter().for_each(|service| builder.service(Service::clone(service)));
     state.tasks().iter().for_each(|task| builder.task(Task::clone(task)));

@@ -62,11 +62,15 @@ impl<T: Named> Table<T> {
         if let Some(object) = by_id.filter(|object| is_candidate(object)) {
             return Ok(object);
         }
-        let Some(by_name) = self.by_name(&Folded::of(reference)).filter(|object| is_candidate(object)) else {
+        let Some(by_name) =
+            self.by_name(&Folded::of(reference)).filter(|object| is_candidate(object))
+        else {
             return self.find_prefix(reference, is_candidate);
         };
         let is_ambiguous = reference.len() >= AMBIGUOUS_NAME_BYTES_MIN
-            && self.find_prefix(reference, is_candidate).is_ok_and(|other| !Arc::ptr_eq(by_name, other));
+            && self
+                .find_prefix(reference, is_candidate)
+                .is_ok_and(|other| !Arc::ptr_eq(by_name, other));
         if is_ambiguous { Err(LookupError::Ambiguous(2)) } else { Ok(by_name) }
     }
 
@@ -79,8 +83,11 @@ impl<T: Named> Table<T> {
         let first = ObjectId::first_with_prefix(prefix).filter(|_| base_36 && !prefix.is_empty());
         let Some(first) = first else { return Err(LookupError::NotFound) };
         let has_prefix = |(id, _): &(&ObjectId, &Arc<T>)| id.as_str().starts_with(prefix);
-        let mut matches =
-            self.by_id.range(first..).take_while(has_prefix).filter(|(_, object)| is_candidate(object));
+        let mut matches = self
+            .by_id
+            .range(first..)
+            .take_while(has_prefix)
+            .filter(|(_, object)| is_candidate(object));
         match (matches.next(), matches.count()) {
             (Some((_, object)), 0) => Ok(object),
             (Some(_), others) => Err(LookupError::Ambiguous(others.saturating_add(1))),
@@ -93,7 +100,8 @@ impl<T: Named> Table<T> {
     pub fn insert(&mut self, id: ObjectId, object: Arc<T>) -> Option<Arc<T>> {
         let name = object.folded();
         let before = self.by_id.insert(id, Arc::clone(&object));
-        if let Some(old_name) = before.as_ref().map(|before| before.folded()).filter(|old| *old != name)
+        if let Some(old_name) =
+            before.as_ref().map(|before| before.folded()).filter(|old| *old != name)
         {
             self.by_name.remove(&old_name);
         }

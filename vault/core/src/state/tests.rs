@@ -528,8 +528,8 @@ fn label_update_with_stale_index_is_rejected() {
 }
 
 /// Lists the sealed keys and tokens in the cluster's record, which a key rotation must re-encrypt.
-fn own_values(state: &State) -> Vec<SealedAt> {
-    state.cluster().unwrap().own().map(|(location, ..)| location).collect()
+fn cluster_sealed_values(state: &State) -> Vec<SealedAt> {
+    state.cluster().unwrap().sealed_values().map(|(location, ..)| location).collect()
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Stamp, State};
 use crate::access::{PolicyChange, RequestChange};
 use crate::id::ClusterId;
-use crate::secret::Versioned;
+use crate::secret::Secret;
 use crate::secret::rotation::{Rotation, RoundStep};
 use crate::state::command::{Outcome, Refusal};
 use crate::time::Timestamp;
@@ -17,7 +17,8 @@ impl State {
     }
 
     fn webhook_mut(&mut self) -> Option<(ClusterId, &mut Webhook)> {
-        let cluster = Arc::make_mut(self.cluster.as_mut().filter(|cluster| cluster.webhook.is_some())?);
+        let cluster =
+            Arc::make_mut(self.cluster.as_mut().filter(|cluster| cluster.webhook.is_some())?);
         Some((cluster.id, Arc::make_mut(cluster.webhook.as_mut()?)))
     }
 
@@ -63,12 +64,14 @@ impl State {
     }
 
     /// Queues a message if `next` has the first problem in a step of the secret's rotation.
-    pub(super) fn notify_rotation_failure(&mut self, secret: &Versioned, next: &Rotation) {
-        let phase = |rotation: &Rotation| (rotation.trouble.is_some(), rotation.failures > 0, rotation.step);
+    pub(super) fn notify_rotation_failure(&mut self, secret: &Secret, next: &Rotation) {
+        let phase = |rotation: &Rotation| {
+            (rotation.failure.is_some(), rotation.failures > 0, rotation.step)
+        };
         // A restore pauses every schedule, so report it as one warning instead of many failures. A
         // problem with the job before a round is due is also only a warning, since the job may be
         // about to be created.
-        if let Some(problem) = &next.trouble
+        if let Some(problem) = &next.failure
             && next.paused_index.is_none()
             && (next.step != RoundStep::Idle || problem.service.is_empty())
             && secret.rotation().map(phase) != Some(phase(next))

@@ -10,7 +10,7 @@ use coffer_pki::workload::{Reason, Revocation, Serial};
 use super::command::{ObjectKind, Outcome, Refusal};
 use super::{Stamp, State, not_found};
 use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
-use crate::health::first_of;
+use crate::health::truncated_list;
 use crate::id::{ObjectId, ServiceId};
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
@@ -19,7 +19,7 @@ use crate::workload::{
     Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Phase, Profile, Record,
     Replacement, SharedCertificate, StoredKey, Workload,
 };
-pub use progress::{Blocker, CertificateStatus, CertificateTroubles};
+pub use progress::{Blocker, CertificateProblems, CertificateStatus};
 pub use tasks::{TaskCertificatePlan, TaskCertificateState};
 
 /// The number of services that an error lists.
@@ -78,7 +78,7 @@ impl State {
             }
             CertAction::PutProfile(..) | CertAction::RemoveProfile(_) => {
                 let purpose = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cert).to(purpose)]
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cert).with_action(purpose)]
             }
             CertAction::Record(..)
             | CertAction::Report(..)
@@ -103,14 +103,16 @@ impl State {
             CertAction::Revoke(serial, reason) => {
                 if self.workload.certificate(serial).is_none() {
                     let record = Record::unlisted(serial, stamp.at.secs());
-                    self.workload.records.require_room(&record)?;
+                    self.workload.records.require_capacity(&record)?;
                     self.workload_mut().records.insert(record);
                 }
                 self.revoke_certificate(stamp, serial, reason)?;
             }
             CertAction::Renew(service) => self.renew_certificates(stamp, service)?,
             CertAction::Report(node, reports) => self.report_certificates(stamp, node, reports),
-            CertAction::PutProfile(profile, expected) => self.put_profile(stamp, *profile, expected)?,
+            CertAction::PutProfile(profile, expected) => {
+                self.put_profile(stamp, *profile, expected)?
+            }
             CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
             CertAction::Replace(new) => self.replace_signer(stamp, *new)?,
             CertAction::Advance(version) => {
@@ -167,7 +169,7 @@ impl State {
         if !is_current || self.workload.certificate(*serial).is_some() {
             return Err(Refusal::NumberTaken);
         }
-        self.workload.records.require_room(&record)?;
+        self.workload.records.require_capacity(&record)?;
         let until = Timestamp::from_nanos(record.expiry_secs.saturating_mul(1_000_000_000));
         stamp.audit_certificate(
             request,
@@ -275,7 +277,9 @@ impl State {
                 return Err(RefusalKind::Full.because(text).into());
             }
             (Err(missing), Some(_)) => return Err(missing.into()),
-            (Ok(existing), Some(expected)) if existing.version != expected => return Err(Refusal::OutOfSequence),
+            (Ok(existing), Some(expected)) if existing.version != expected => {
+                return Err(Refusal::OutOfSequence);
+            }
             (Ok(_), Some(_)) => self.notify_all_tasks(),
             (Err(_), None) => {}
         }
@@ -297,7 +301,7 @@ impl State {
         if name == DEFAULT_PROFILE {
             self.notify_all_tasks();
         } else if !users.is_empty() {
-            let users = first_of(&users, SERVICES_SHOWN);
+            let users = truncated_list(&users, SERVICES_SHOWN);
             let text = format!(
                 "profile {name} is in use by {users}: remove those certificates or keys first"
             );

@@ -78,8 +78,8 @@ impl Function {
 
 pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault> {
     match function {
-        Function::Not => one(values).map(|value| Value::Bool(!value.is_true())),
-        Function::Len => length(one(values)?),
+        Function::Not => single_argument(values).map(|value| Value::Bool(!value.is_true())),
+        Function::Len => length(single_argument(values)?),
         Function::Index => index(values),
         Function::Slice => slice(values),
         Function::Print => Ok(Value::text(print(values))),
@@ -103,11 +103,11 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
             }
             _ => Err(Fault::Arguments),
         },
-        Function::Ne => ordered(values, Ordering::is_ne),
-        Function::Lt => ordered(values, Ordering::is_lt),
-        Function::Le => ordered(values, Ordering::is_le),
-        Function::Gt => ordered(values, Ordering::is_gt),
-        Function::Ge => ordered(values, Ordering::is_ge),
+        Function::Ne => compare_with(values, Ordering::is_ne),
+        Function::Lt => compare_with(values, Ordering::is_lt),
+        Function::Le => compare_with(values, Ordering::is_le),
+        Function::Gt => compare_with(values, Ordering::is_gt),
+        Function::Ge => compare_with(values, Ordering::is_ge),
         Function::Join => match values {
             [Value::Text(separator), words @ ..] => {
                 let words: Vec<_> = words.iter().map(printed).collect();
@@ -123,7 +123,7 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
     }
 }
 
-fn one(values: &[Value]) -> Result<&Value, Fault> {
+fn single_argument(values: &[Value]) -> Result<&Value, Fault> {
     if let [value] = values { Ok(value) } else { Err(Fault::Arguments) }
 }
 
@@ -203,7 +203,7 @@ fn compare(left: &Value, right: &Value) -> Result<Ordering, Fault> {
     }
 }
 
-fn ordered(values: &[Value], predicate: fn(Ordering) -> bool) -> Result<Value, Fault> {
+fn compare_with(values: &[Value], predicate: fn(Ordering) -> bool) -> Result<Value, Fault> {
     match values {
         [left, right] => compare(left, right).map(|order| Value::Bool(predicate(order))),
         _ => Err(Fault::Arguments),
@@ -229,7 +229,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     while let Some(offset) = rest.iter().position(|byte| *byte == b'%') {
         let (plain, after) = rest.split_at(offset);
         out.extend(plain);
-        let (spec, verb, after) = form(after.get(1..).unwrap_or_default())?;
+        let (spec, verb, after) = parse_format_spec(after.get(1..).unwrap_or_default())?;
         rest = after;
         if verb == b'%' {
             out.push(b'%');
@@ -237,7 +237,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
         }
         let value = values.next().ok_or(Fault::Format)?;
         let is_number = matches!(value, Value::Number(_)) && verb != b'c';
-        pad(&mut out, &spec, written(value, verb, &spec)?, is_number);
+        pad(&mut out, &spec, format_value(value, verb, &spec)?, is_number);
         if out.len() > TEMPLATE_WORK_MAX {
             return Err(Fault::Work);
         }
@@ -246,7 +246,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     if values.next().is_some() { Err(Fault::Format) } else { Ok(out) }
 }
 
-fn form(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
+fn parse_format_spec(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
     let mut spec = FormatSpec::default();
     let mut is_after_point = false;
     loop {
@@ -272,13 +272,13 @@ fn form(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
     }
 }
 
-fn written(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, Fault> {
+fn format_value(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, Fault> {
     if spec.precision.is_some() && !matches!((verb, value), (b's' | b'v', Value::Text(_))) {
         return Err(Fault::Format);
     }
     let hex = |number: String| if verb == b'X' { number.to_uppercase() } else { number };
     Ok(match (verb, value) {
-        (b's' | b'v', Value::Text(text)) => cut(text, spec.precision).to_vec(),
+        (b's' | b'v', Value::Text(text)) => truncate_chars(text, spec.precision).to_vec(),
         (b'v', _)
         | (b's', Value::Map(_) | Value::Record(_))
         | (b'd', Value::Number(_))
@@ -305,7 +305,7 @@ fn written(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, Fault>
 }
 
 /// Truncates UTF-8 text to a number of characters.
-fn cut(text: &[u8], max_chars: Option<usize>) -> &[u8] {
+fn truncate_chars(text: &[u8], max_chars: Option<usize>) -> &[u8] {
     let is_char_start = |byte: u8| byte & 0xc0 != 0x80;
     let mut starts = text.iter().enumerate().filter(|(_, byte)| is_char_start(**byte));
     let end = max_chars.and_then(|max_chars| starts.nth(max_chars)).map(|(offset, _)| offset);

@@ -26,7 +26,7 @@ pub(super) enum Node {
 
 /// An `if`, `with` or `range` block.
 pub(super) struct Choice {
-    pub by: BlockKind,
+    pub kind: BlockKind,
     pub pipe: Pipe,
     pub then: Vec<Node>,
     pub otherwise: Vec<Node>,
@@ -180,7 +180,7 @@ impl Parser<'_> {
                 self.otherwise(kind, &tokens)?
             }
         };
-        Ok(Node::Choice(Box::new(Choice { by: kind, pipe, then, otherwise })))
+        Ok(Node::Choice(Box::new(Choice { kind, pipe, then, otherwise })))
     }
 
     /// Parses an `else` branch, which may be an `else if` or `else with`.
@@ -297,7 +297,7 @@ fn operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), Fault>
             return Err(Fault::Expression);
         }
     };
-    while let [Token { kind: Kind::Field(name), is_apart: false }, after @ ..] = rest {
+    while let [Token { kind: Kind::Field(name), has_space: false }, after @ ..] = rest {
         fields.push(name.clone());
         rest = after;
     }

@@ -26,7 +26,7 @@ enum Flow {
 
 pub(super) struct Run<'a, 'b> {
     named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
-    answers: Option<&'a mut TemplateResolver<'b>>,
+    resolver: Option<&'a mut TemplateResolver<'b>>,
     /// The variables in scope, newest last. The first is the unnamed `$`, which holds the
     /// template's input.
     variables: Vec<(&'a str, Value)>,
@@ -43,10 +43,14 @@ impl<'a, 'b> Run<'a, 'b> {
         resolver: Option<&'a mut TemplateResolver<'b>>,
         work: &'a WorkBudget,
     ) -> Self {
-        Self { named, answers: resolver, variables: Vec::new(), out: Vec::new(), work, depth: 0, line: 1 }
+        Self { named, resolver, variables: Vec::new(), out: Vec::new(), work, depth: 0, line: 1 }
     }
 
-    pub(super) fn fill(mut self, nodes: &'a [Node], root: Value) -> Result<Vec<u8>, TemplateError> {
+    pub(super) fn render(
+        mut self,
+        nodes: &'a [Node],
+        root: Value,
+    ) -> Result<Vec<u8>, TemplateError> {
         self.variables.push(("", root.clone()));
         self.walk(nodes, &root)?;
         Ok(self.out)
@@ -73,7 +77,7 @@ impl<'a, 'b> Run<'a, 'b> {
                 }
                 Node::Value(pipe) => {
                     self.line = pipe.line;
-                    self.show(pipe, dot).map_err(|fault| pipe.error(fault))?;
+                    self.print_or_assign(pipe, dot).map_err(|fault| pipe.error(fault))?;
                     Flow::On
                 }
                 Node::Choice(choice) => self.choose(choice, dot)?,
@@ -94,7 +98,12 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     /// Evaluates nodes one nesting level deeper.
-    fn within(&mut self, nodes: &'a [Node], dot: &Value, line: u32) -> Result<Flow, TemplateError> {
+    fn walk_nested(
+        &mut self,
+        nodes: &'a [Node],
+        dot: &Value,
+        line: u32,
+    ) -> Result<Flow, TemplateError> {
         self.depth = self.depth.saturating_add(1);
         if self.depth > TEMPLATE_DEPTH_MAX {
             return Err(TemplateError { line, fault: Fault::Deep });
@@ -104,7 +113,7 @@ impl<'a, 'b> Run<'a, 'b> {
         Ok(flow)
     }
 
-    fn show(&mut self, pipe: &'a Pipe, dot: &Value) -> Result<(), Fault> {
+    fn print_or_assign(&mut self, pipe: &'a Pipe, dot: &Value) -> Result<(), Fault> {
         let value = self.commands(&pipe.commands, dot)?;
         match pipe.names.as_slice() {
             [] => {
@@ -112,12 +121,12 @@ impl<'a, 'b> Run<'a, 'b> {
                 value.print(&mut self.out);
                 Ok(())
             }
-            [name] => self.keep(name, value, pipe.is_new),
+            [name] => self.set_variable(name, value, pipe.is_new),
             _ => Err(Fault::Expression),
         }
     }
 
-    fn keep(&mut self, name: &'a str, value: Value, is_new: bool) -> Result<(), Fault> {
+    fn set_variable(&mut self, name: &'a str, value: Value, is_new: bool) -> Result<(), Fault> {
         self.spend_on_name(name.as_bytes(), self.variables.len())?;
         if is_new {
             self.variables.push((name, value));
@@ -133,17 +142,19 @@ impl<'a, 'b> Run<'a, 'b> {
         let line = choice.pipe.line;
         let scope_start = self.variables.len();
         let value = self.commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
-        if choice.by == BlockKind::Range {
+        if choice.kind == BlockKind::Range {
             return self.range(choice, &value, dot);
         }
         if let Some(name) = pipe.names.first() {
-            let stored = self.keep(name, value.clone(), pipe.is_new);
+            let stored = self.set_variable(name, value.clone(), pipe.is_new);
             stored.map_err(|fault| pipe.error(fault))?;
         }
-        let flow = match (value.is_true(), choice.by) {
-            (true, BlockKind::With) => self.within(&choice.then, &value, line)?,
-            (true, BlockKind::If | BlockKind::Range) => self.within(&choice.then, dot, line)?,
-            (false, _) => self.within(&choice.otherwise, dot, line)?,
+        let flow = match (value.is_true(), choice.kind) {
+            (true, BlockKind::With) => self.walk_nested(&choice.then, &value, line)?,
+            (true, BlockKind::If | BlockKind::Range) => {
+                self.walk_nested(&choice.then, dot, line)?
+            }
+            (false, _) => self.walk_nested(&choice.otherwise, dot, line)?,
         };
         self.variables.truncate(scope_start);
         Ok(flow)
@@ -175,19 +186,19 @@ impl<'a, 'b> Run<'a, 'b> {
             self.spend(key.weight()).map_err(|fault| pipe.error(fault))?;
             let stored = match pipe.names.as_slice() {
                 [] => Ok(()),
-                [name] => self.keep(name, value.clone(), pipe.is_new),
+                [name] => self.set_variable(name, value.clone(), pipe.is_new),
                 [key_name, value_name, ..] => self
-                    .keep(key_name, key, pipe.is_new)
-                    .and_then(|()| self.keep(value_name, value.clone(), pipe.is_new)),
+                    .set_variable(key_name, key, pipe.is_new)
+                    .and_then(|()| self.set_variable(value_name, value.clone(), pipe.is_new)),
             };
             stored.map_err(|fault| pipe.error(fault))?;
-            let flow = self.within(&choice.then, &value, pipe.line)?;
+            let flow = self.walk_nested(&choice.then, &value, pipe.line)?;
             self.variables.truncate(scope_start);
             if flow == Flow::Break {
                 break;
             }
         }
-        if is_empty { self.within(&choice.otherwise, dot, pipe.line) } else { Ok(Flow::On) }
+        if is_empty { self.walk_nested(&choice.otherwise, dot, pipe.line) } else { Ok(Flow::On) }
     }
 
     fn call_named(
@@ -204,7 +215,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let nodes = self.named.get(name).ok_or_else(|| error(Fault::Named))?;
         // The called template cannot see the caller's variables.
         let outer_variables = std::mem::replace(&mut self.variables, vec![("", argument.clone())]);
-        self.within(nodes, &argument, line)?;
+        self.walk_nested(nodes, &argument, line)?;
         self.variables = outer_variables;
         Ok(())
     }
@@ -232,7 +243,7 @@ impl<'a, 'b> Run<'a, 'b> {
             return Err(Fault::Expression);
         }
         if let Function::And | Function::Or = function {
-            return self.first(function == Function::Or, rest, last, dot);
+            return self.short_circuit(function == Function::Or, rest, last, dot);
         }
         let values = rest.iter().map(|operand| self.operand(operand, dot));
         let mut values = values.collect::<Result<Vec<_>, _>>()?;
@@ -241,7 +252,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     /// Evaluates `and` or `or`, short-circuiting at the first value that decides the result.
-    fn first(
+    fn short_circuit(
         &mut self,
         stop_on: bool,
         operands: &'a [Operand],
@@ -293,7 +304,7 @@ impl<'a, 'b> Run<'a, 'b> {
         };
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };
         self.spend_on_name(name, GRANTS_MAX / LOOKUP_STEPS)?;
-        let resolver = self.answers.as_mut().ok_or(Fault::LookupNotAllowed)?;
+        let resolver = self.resolver.as_mut().ok_or(Fault::LookupNotAllowed)?;
         let name = std::str::from_utf8(name).unwrap_or_default();
         let contents = resolver(lookup, name);
         let contents = match lookup {

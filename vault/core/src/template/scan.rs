@@ -12,7 +12,7 @@ pub(super) enum Piece<'a> {
 pub(super) struct Token {
     pub kind: Kind,
     /// Whether the token is preceded by whitespace.
-    pub is_apart: bool,
+    pub has_space: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +131,11 @@ impl<'a> Scanner<'a> {
             self.take(2);
             let trims = self.take_if(b" -}}");
             let is_closed = trims || self.take_if(b"}}");
-            return if is_closed { Ok(Action { tokens: None, trims }) } else { Err(Fault::Unclosed) };
+            return if is_closed {
+                Ok(Action { tokens: None, trims })
+            } else {
+                Err(Fault::Unclosed)
+            };
         }
         let mut tokens = Vec::new();
         loop {
@@ -140,7 +144,7 @@ impl<'a> Scanner<'a> {
             if trims || self.take_if(b"}}") {
                 return Ok(Action { tokens: Some(tokens), trims });
             }
-            tokens.push(Token { kind: self.token()?, is_apart: has_space });
+            tokens.push(Token { kind: self.token()?, has_space });
             if tokens.len() > TOKENS_MAX {
                 return Err(Fault::Tokens);
             }
@@ -149,7 +153,7 @@ impl<'a> Scanner<'a> {
 
     fn token(&mut self) -> Result<Kind, Fault> {
         let first = self.rest.first().copied().ok_or(Fault::Unclosed)?;
-        if is_of_name(first) && !first.is_ascii_digit() {
+        if is_name_byte(first) && !first.is_ascii_digit() {
             return self.name().map(Kind::Word);
         }
         let has_digit_next = self.rest.get(1).is_some_and(u8::is_ascii_digit);
@@ -185,13 +189,13 @@ impl<'a> Scanner<'a> {
     }
 
     fn name(&mut self) -> Result<String, Fault> {
-        let name = self.take_while(is_of_name).to_vec();
+        let name = self.take_while(is_name_byte).to_vec();
         String::from_utf8(name).map_err(|_| Fault::Character)
     }
 
     fn number(&mut self) -> Result<i64, Fault> {
         let sign = if b"+-".contains(self.rest.first().unwrap_or(&0)) { self.take(1) } else { b"" };
-        let digits = self.take_while(|byte| is_of_name(byte) || byte == b'.');
+        let digits = self.take_while(|byte| is_name_byte(byte) || byte == b'.');
         let digits = digits.iter().filter(|byte| **byte != b'_').map(|byte| char::from(*byte));
         let digits = digits.collect::<String>().to_ascii_lowercase();
         let radixes = [("0x", 16), ("0o", 8), ("0b", 2)];
@@ -254,6 +258,6 @@ impl<'a> Scanner<'a> {
     }
 }
 
-fn is_of_name(byte: u8) -> bool {
+fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }

@@ -6,15 +6,15 @@ use super::*;
 use crate::id::ServiceId;
 use crate::labels::Labels;
 
-fn facts(slot: u64) -> Facts {
+fn facts(slot: u64) -> TaskMetadata {
     let labels =
         BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
     let labels = Labels::parse(labels).unwrap();
     let service = ServiceId::from_entropy([1; 17]);
-    Facts { service, service_name: "web".to_owned(), labels, slot, team: String::new() }
+    TaskMetadata { service, service_name: "web".to_owned(), labels, slot, team: String::new() }
 }
 
-fn filled_on(slot: u64, text: &str) -> Result<String, Fault> {
+fn render_in_slot(slot: u64, text: &str) -> Result<String, Fault> {
     let facts = facts(slot);
     let subject = Subject {
         task: TaskId::from_entropy([2; 17]),
@@ -39,8 +39,8 @@ fn filled_on(slot: u64, text: &str) -> Result<String, Fault> {
     Ok(rendered.into_iter().map(char::from).collect())
 }
 
-fn filled(text: &str) -> Result<String, Fault> {
-    filled_on(2, text)
+fn render(text: &str) -> Result<String, Fault> {
+    render_in_slot(2, text)
 }
 
 #[test]
@@ -60,11 +60,11 @@ fn swarm_fields_and_functions_are_supported() {
         ("{{env \"PATH\"}}[{{env \"NO\"}}]", "/bin[]".to_owned()),
         ("{{join \"-\" .Service.Name .Task.Slot 7}}", "web-2-7".to_owned()),
     ] {
-        assert_eq!(filled(text), Ok(expected), "{text}");
+        assert_eq!(render(text), Ok(expected), "{text}");
     }
     // As in Swarm, a global service's tasks use the node ID as their slot.
-    assert_eq!(filled_on(0, "{{.Task.Slot}}"), Ok("node1".to_owned()));
-    assert_eq!(filled_on(0, "{{.Task.Name}}"), Ok(format!("web.node1.{task}")));
+    assert_eq!(render_in_slot(0, "{{.Task.Slot}}"), Ok("node1".to_owned()));
+    assert_eq!(render_in_slot(0, "{{.Task.Name}}"), Ok(format!("web.node1.{task}")));
 }
 
 /// The expected output comes from Go's `text/template`.
@@ -113,7 +113,7 @@ fn go_template_syntax_is_supported() {
         ("{{.Service.Labels}}", "map[a:1 b:]"),
         ("{{\"}}\"}}{{`{{`}}", "}}{{"),
     ] {
-        assert_eq!(filled(text).as_deref(), Ok(expected), "{text}");
+        assert_eq!(render(text).as_deref(), Ok(expected), "{text}");
     }
 }
 
@@ -161,7 +161,7 @@ fn errors_do_not_quote_the_template() {
         ("{{secret \"no\"}}", Fault::Target(Class::Secret)),
         ("{{config \"password\"}}", Fault::Target(Class::Config)),
     ] {
-        assert_eq!(filled(text), Err(expected), "{text}");
+        assert_eq!(render(text), Err(expected), "{text}");
     }
     let error = Template::parse(b"a\n\n{{if 1}}\n{{hunter2}}").err().unwrap();
     assert_eq!(error.to_string(), "line 4 of a template: there is no such function");
@@ -171,16 +171,16 @@ fn errors_do_not_quote_the_template() {
 fn depth_token_and_work_limits_are_enforced() {
     let nested = |open: &str, close: &str, times| open.repeat(times) + "1" + &close.repeat(times);
     let nested_parens = |times| format!("{{{{{}}}}}", nested("(", ")", times));
-    assert_eq!(filled(&nested_parens(TEMPLATE_DEPTH_MAX)), Ok("1".to_owned()));
-    assert_eq!(filled(&nested_parens(30_000)), Err(Fault::Deep));
-    assert_eq!(filled(&"{{1}}".repeat(32_768)).map(|text| text.len()), Ok(32_768));
-    assert_eq!(filled(&"{{1}}".repeat(32_769)), Err(Fault::Tokens));
-    assert_eq!(filled(&format!("{{{{{}}}}}", "1 ".repeat(70_000))), Err(Fault::Tokens));
+    assert_eq!(render(&nested_parens(TEMPLATE_DEPTH_MAX)), Ok("1".to_owned()));
+    assert_eq!(render(&nested_parens(30_000)), Err(Fault::Deep));
+    assert_eq!(render(&"{{1}}".repeat(32_768)).map(|text| text.len()), Ok(32_768));
+    assert_eq!(render(&"{{1}}".repeat(32_769)), Err(Fault::Tokens));
+    assert_eq!(render(&format!("{{{{{}}}}}", "1 ".repeat(70_000))), Err(Fault::Tokens));
     let nested_ifs = |times| nested("{{if 1}}", "{{end}}", times);
-    assert_eq!(filled(&nested_ifs(TEMPLATE_DEPTH_MAX - 1)), Ok("1".to_owned()));
-    assert_eq!(filled(&nested_ifs(10_000)), Err(Fault::Deep));
+    assert_eq!(render(&nested_ifs(TEMPLATE_DEPTH_MAX - 1)), Ok("1".to_owned()));
+    assert_eq!(render(&nested_ifs(10_000)), Err(Fault::Deep));
     let chain = "{{if 0}}".to_owned() + &"{{else if 0}}".repeat(10_000) + "{{end}}";
-    assert_eq!(filled(&chain), Err(Fault::Deep));
+    assert_eq!(render(&chain), Err(Fault::Deep));
     for (text, expected) in [
         ("{{define \"a\"}}{{template \"a\"}}{{end}}{{template \"a\"}}", Fault::Deep),
         ("{{range 9223372036854775807}}{{end}}", Fault::Work),
@@ -192,7 +192,7 @@ fn depth_token_and_work_limits_are_enforced() {
         ("{{$a := \"0123456789\"}}{{range 64}}{{$a = print $a $a}}{{end}}", Fault::Work),
         ("{{$a := \"0123456789\"}}{{range 9999999}}{{$a}}{{end}}", Fault::Work),
     ] {
-        assert_eq!(filled(text), Err(expected), "{text}");
+        assert_eq!(render(text), Err(expected), "{text}");
     }
 }
 
@@ -206,7 +206,7 @@ fn long_names_count_toward_the_work_budget() {
             "{{{{define `{name}`}}}}{{{{end}}}}{{{{range 1000}}}}{{{{template `{name}`}}}}{{{{end}}}}"
         ),
     ] {
-        assert_eq!(filled(&text).err(), Some(Fault::Work), "{}", text.replace(&name, "NAME"));
+        assert_eq!(render(&text).err(), Some(Fault::Work), "{}", text.replace(&name, "NAME"));
     }
 }
 

@@ -68,7 +68,7 @@ impl Value {
             Self::Map(map) => {
                 out.extend(b"map[");
                 for (index, (key, value)) in map.iter().enumerate() {
-                    part(index, out);
+                    write_separator(index, out);
                     out.extend(key.as_bytes());
                     out.push(b':');
                     value.print(out);
@@ -78,7 +78,7 @@ impl Value {
             Self::Record(fields) => {
                 out.push(b'{');
                 for (index, (_, value)) in fields.iter().enumerate() {
-                    part(index, out);
+                    write_separator(index, out);
                     value.print(out);
                 }
                 out.push(b'}');
@@ -88,7 +88,7 @@ impl Value {
 }
 
 /// Writes a space before every item except the first.
-fn part(index: usize, out: &mut Vec<u8>) {
+fn write_separator(index: usize, out: &mut Vec<u8>) {
     if index > 0 {
         out.push(b' ');
     }

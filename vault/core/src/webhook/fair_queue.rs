@@ -12,7 +12,7 @@ const ATTEMPTS_KEPT: usize = 1_024;
 
 /// The leader's recent attempts.
 #[derive(Default)]
-pub(super) struct Turns {
+pub(super) struct FairQueue {
     /// The attempted events, newest first.
     events: VecDeque<QueuedEvent>,
     /// The IDs of all attempted messages and whether they were delivered, oldest first.
@@ -21,7 +21,7 @@ pub(super) struct Turns {
     buckets: BTreeMap<String, TokenBucket>,
 }
 
-impl Turns {
+impl FairQueue {
     /// Returns the oldest of the events whose sources are least like those attempted last. A tenant
     /// owns all names with some prefix, so using many names does not give it extra turns.
     pub(super) fn next_event<'a>(
@@ -29,9 +29,12 @@ impl Turns {
         events: impl Iterator<Item = &'a QueuedEvent>,
         secs: u64,
     ) -> Option<&'a QueuedEvent> {
-        let rank = |event: &'a QueuedEvent| self.events.iter().map(move |old| likeness(old, event));
+        let rank =
+            |event: &'a QueuedEvent| self.events.iter().map(move |old| similarity(old, event));
         events
-            .filter(|event| self.buckets.get(&event.source).is_none_or(|bucket| bucket.left(secs) > 0))
+            .filter(|event| {
+                self.buckets.get(&event.source).is_none_or(|bucket| bucket.available(secs) > 0)
+            })
             .min_by(|left, right| rank(left).cmp(rank(right)))
     }
 
@@ -66,7 +69,7 @@ impl Turns {
 }
 
 /// Returns the length of the sources' common prefix, and whether the events are the same.
-fn likeness(left: &QueuedEvent, right: &QueuedEvent) -> (usize, bool) {
+fn similarity(left: &QueuedEvent, right: &QueuedEvent) -> (usize, bool) {
     let pairs = left.source.bytes().zip(right.source.bytes()).take(SOURCE_BYTES_COMPARED);
     let shared = pairs.take_while(|(left, right)| left.eq_ignore_ascii_case(right));
     (shared.count(), left.message.id() == right.message.id())

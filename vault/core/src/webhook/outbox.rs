@@ -1,10 +1,10 @@
 //! Decides what a manager sends to the webhook next, and when it retries. All times are seconds on
 //! a monotonic clock.
 
-use super::fair_queue::Turns;
+use super::fair_queue::FairQueue;
 use super::tracker::{Observation, Tracker};
 use super::{Message, Progress, Webhook};
-use crate::health::{Facts, leaderless_warnings, own_warnings, warnings};
+use crate::health::{HealthFacts, leaderless_warnings, local_warnings, warnings};
 use crate::id::ClusterId;
 
 /// The longest delay between attempts.
@@ -28,7 +28,7 @@ pub enum Attempt {
 pub struct Outbox {
     version: u64,
     /// The warning that this manager has no leader, which no leader can send for it.
-    own: Tracker,
+    local: Tracker,
     leadership: Option<Leadership>,
     failures: u32,
     retry_secs: u64,
@@ -39,7 +39,7 @@ pub struct Outbox {
 struct Leadership {
     term: u64,
     warnings: Tracker,
-    turns: Turns,
+    turns: FairQueue,
     /// The progress that has not been replicated yet.
     progress: Progress,
     /// Whether an event is sent next. Events and warnings take turns.
@@ -57,21 +57,21 @@ impl Outbox {
 
     /// Returns whether to call [`Self::observe`]. A manager that follows a leader rarely has to.
     pub fn needs_check(&self, is_following: bool, secs: u64) -> bool {
-        secs >= self.check_secs && (!is_following || self.own.has_open_warnings())
+        secs >= self.check_secs && (!is_following || self.local.has_open_warnings())
     }
 
     /// Prepares messages about the cluster's health. `webhook` must be as recent as `facts`.
     pub fn observe(
         &mut self,
         (cluster, webhook): (ClusterId, &Webhook),
-        facts: &Facts,
+        facts: &HealthFacts,
         term: Option<u64>,
         secs: u64,
     ) {
         self.follow(webhook, term);
         self.check_secs = secs.saturating_add(CHECK_SECS);
         let observation = Observation { cluster, facts, secs };
-        self.own.observe(leaderless_warnings(facts), &observation);
+        self.local.observe(leaderless_warnings(facts), &observation);
         let Some(term) = term.filter(|_| facts.has_leader) else { return };
         // Until a read succeeds, a new leader may not know everything that its predecessor has
         // sent.
@@ -83,11 +83,11 @@ impl Outbox {
             warnings: Tracker::resume(&webhook.reported, secs),
             progress: Progress { failure: webhook.status.failure.clone(), ..Progress::default() },
             prefers_event: false,
-            turns: Turns::default(),
+            turns: FairQueue::default(),
         });
         let mut warnings = warnings(facts);
         // That list merges identical warnings of several managers, but each ends on its own.
-        warnings.extend(own_warnings(facts));
+        warnings.extend(local_warnings(facts));
         warnings.extend_from_slice(&facts.peer_warnings);
         leadership.warnings.observe(warnings, &observation);
     }
@@ -97,7 +97,7 @@ impl Outbox {
         if secs < self.retry_secs {
             return None;
         }
-        if let Some(message) = self.own.next_message() {
+        if let Some(message) = self.local.next_message() {
             return Some(message.clone());
         }
         let Leadership { warnings, turns, progress, prefers_event, .. } =
@@ -125,7 +125,7 @@ impl Outbox {
             return self.failed(reason, secs);
         }
         self.failures = 0;
-        let is_local = self.own.finish(message);
+        let is_local = self.local.finish(message);
         let Some(leadership) = &mut self.leadership else { return };
         let progress = &mut leadership.progress;
         let is_warning = is_local || leadership.warnings.finish(message);

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::health::{Facts, ManagerFacts, Topic, Warning, own_warnings};
+use crate::health::{HealthFacts, ManagerFacts, Topic, Warning, local_warnings};
 use crate::id::ClusterId;
 use crate::state::tests::sealed;
 
@@ -25,7 +25,7 @@ fn event(secret: &str) -> QueuedEvent {
 struct Sender {
     webhook: Webhook,
     outbox: Outbox,
-    facts: Facts,
+    facts: HealthFacts,
     term: Option<u64>,
     response: Attempt,
     can_write: bool,
@@ -37,13 +37,13 @@ impl Sender {
         Self {
             webhook: Webhook::new(sealed(), 1, Vec::new()),
             outbox: Outbox::default(),
-            facts: Facts {
+            facts: HealthFacts {
                 has_leader: true,
                 hostname: "a".into(),
                 root_expiry_secs: u64::MAX,
                 founded_secs: u64::MAX,
                 memory_budget: 1_000,
-                ..Facts::default()
+                ..HealthFacts::default()
             },
             term: Some(1),
             response: Attempt::Delivered,
@@ -212,8 +212,8 @@ fn identical_warnings_are_tracked_for_each_manager() {
         for name in ["b", "c"] {
             let hostname = name.into();
             let forged = Some("node".into());
-            let facts = Facts { hostname, memory_used, forged, ..Sender::new().facts };
-            sender.facts.peer_warnings.extend(own_warnings(&facts));
+            let facts = HealthFacts { hostname, memory_used, forged, ..Sender::new().facts };
+            sender.facts.peer_warnings.extend(local_warnings(&facts));
         }
         assert_eq!(sender.run(10), ["warning.began"; 4]);
         assert_eq!(sender.webhook.reported.keys().filter(|id| id.ends_with("/c")).count(), 2);

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::message::{digest, one_line};
 use super::{Message, ReportedWarning};
-use crate::health::{Facts, Warning};
+use crate::health::{HealthFacts, Warning};
 use crate::id::ClusterId;
 use crate::time::Timestamp;
 use crate::token_bucket::{Rate, TokenBucket};
@@ -67,7 +67,7 @@ struct PendingMessage {
 /// The context in which a list of warnings was computed.
 pub(super) struct Observation<'a> {
     pub cluster: ClusterId,
-    pub facts: &'a Facts,
+    pub facts: &'a HealthFacts,
     /// The time on a monotonic clock.
     pub secs: u64,
 }
@@ -132,7 +132,10 @@ impl Tracker {
     }
 
     pub(super) fn reported(&self) -> BTreeMap<String, ReportedWarning> {
-        self.0.iter().filter_map(|(id, tracked)| Some((id.clone(), tracked.reported.clone()?))).collect()
+        self.0
+            .iter()
+            .filter_map(|(id, tracked)| Some((id.clone(), tracked.reported.clone()?)))
+            .collect()
     }
 }
 

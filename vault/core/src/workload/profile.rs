@@ -262,7 +262,8 @@ impl Profile {
             None => Ok(widest),
             Some(usage) if usage == widest || widest.includes(usage) && !is_spiffe => Ok(usage),
             Some(usage) => {
-                let [requested, allowed] = [usage, widest].map(|usage| format!("use={}", usage.as_str()));
+                let [requested, allowed] =
+                    [usage, widest].map(|usage| format!("use={}", usage.as_str()));
                 Err(self.refuse(&requested, &allowed))
             }
         }
@@ -302,7 +303,9 @@ impl Profile {
             fixed => return Ok(Some(fixed.to_owned())),
         };
         match name.filter(|name| name.len() <= COMMON_NAME_BYTES_MAX) {
-            None => invalid(format!("profile {} needs {requirement} for the common name", self.name())),
+            None => {
+                invalid(format!("profile {} needs {requirement} for the common name", self.name()))
+            }
             name => Ok(name),
         }
     }
@@ -317,8 +320,9 @@ impl Profile {
             }
         };
         let address = |text: &String| text.replace(NODE_ADDRESS, "the address of a task's node");
-        let descriptions = self.spec.dns.iter().map(describe).chain(self.spec.ip.iter().map(address));
-        crate::health::first_of(&descriptions.collect::<Vec<_>>(), PATTERNS_SHOWN)
+        let descriptions =
+            self.spec.dns.iter().map(describe).chain(self.spec.ip.iter().map(address));
+        crate::health::truncated_list(&descriptions.collect::<Vec<_>>(), PATTERNS_SHOWN)
     }
 
     fn refuse(&self, requested: &str, allowed: &str) -> AccessRefusal {

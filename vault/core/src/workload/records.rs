@@ -20,7 +20,7 @@ use crate::id::{ObjectId, TaskId};
 /// The estimated memory of a record with its index entries, and of each name apart from its text.
 const RECORD_BYTES: usize = 640;
 const NAME_BYTES: usize = 40;
-const ANY_ISSUER: ObjectId = ObjectId::LEAST;
+const ANY_ISSUER: ObjectId = ObjectId::MIN;
 
 /// The record of an issued certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,8 @@ impl Record {
     /// a crash loop would block their renewals until its certificates had expired.
     fn evictable_for(&self) -> impl Iterator<Item = String> {
         let is_unused = self.is_replaced && self.revoked.is_none() && !self.is_archived;
-        let request = Some(&self.request).filter(|request| is_unused && request.holder.service().is_some());
+        let request =
+            Some(&self.request).filter(|request| is_unused && request.holder.service().is_some());
         let names = request
             .into_iter()
             .flat_map(|request| request.account().into_iter().chain([request.owner.clone()]));
@@ -130,7 +131,8 @@ impl Record {
         if let Holder::Acme { account, .. } = self.request.holder {
             totals.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
         }
-        totals.extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
+        totals
+            .extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
         if !self.request.owner.is_empty() {
             totals.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));
             totals.push((Total::Tenants, TENANT_RECORD_BYTES_MAX));
@@ -161,7 +163,7 @@ pub struct Records {
     revoked: OrdSet<Serial>,
     /// The records that each service and team may drop, oldest first.
     evictable: OrdMap<(String, u64), Serial>,
-    of_tasks: OrdMap<(TaskId, ObjectId), Serial>,
+    by_task: OrdMap<(TaskId, ObjectId), Serial>,
     bytes: OrdMap<Total, usize>,
 }
 
@@ -181,7 +183,9 @@ impl Records {
     pub fn with_prefix(&self, digits: &str) -> impl Iterator<Item = &Arc<Record>> {
         let [first, last] = [format!("{digits:0<40}"), format!("{digits:f<40}")];
         let bounds = Serial::parse(&first).zip(Serial::parse(&last)).into_iter();
-        bounds.flat_map(|(first, last)| self.by_serial.range(first..=last)).map(|(_, record)| record)
+        bounds
+            .flat_map(|(first, last)| self.by_serial.range(first..=last))
+            .map(|(_, record)| record)
     }
 
     /// Returns the entries for a signing CA's revocation list.
@@ -201,7 +205,7 @@ impl Records {
     }
 
     /// Rejects a record that would exceed a quota.
-    pub fn require_room(&self, record: &Record) -> Result<(), AccessRefusal> {
+    pub fn require_capacity(&self, record: &Record) -> Result<(), AccessRefusal> {
         let bytes = record.memory_bytes();
         let is_full = |(total, max): &(Total, usize)| {
             let spare = if let Total::Of(name) = total {
@@ -221,7 +225,7 @@ impl Records {
 
     /// Adds a new certificate, marks the ones that it replaces, and evicts records to make room.
     pub(crate) fn add(&mut self, record: Record) {
-        let previous = record.latest_of_task().and_then(|task| self.of_tasks.get(&task).copied());
+        let previous = record.latest_of_task().and_then(|task| self.by_task.get(&task).copied());
         for serial in record.request.replaces.into_iter().chain(previous) {
             self.mark_replaced(serial);
         }
@@ -242,7 +246,8 @@ impl Records {
 
     /// Marks the certificates of a task that is gone as replaced.
     pub(crate) fn forget_task(&mut self, task: TaskId) {
-        let serials = self.of_tasks.range((task, ObjectId::LEAST)..).take_while(|(key, _)| key.0 == task);
+        let serials =
+            self.by_task.range((task, ObjectId::MIN)..).take_while(|(key, _)| key.0 == task);
         for serial in serials.map(|(_, serial)| *serial).collect::<Vec<_>>() {
             self.mark_replaced(serial);
         }
@@ -260,7 +265,7 @@ impl Records {
         self.revoked.extend(record.revoked.map(|_| record.serial));
         self.evictable
             .extend(record.evictable_for().map(|name| ((name, record.index), record.serial)));
-        self.of_tasks.extend(record.latest_of_task().map(|task| (task, record.serial)));
+        self.by_task.extend(record.latest_of_task().map(|task| (task, record.serial)));
         self.by_serial.insert(record.serial, Arc::new(record));
     }
 
@@ -338,7 +343,7 @@ impl Records {
             self.evictable.remove(&(name, record.index));
         }
         if let Some(task) = record.latest_of_task() {
-            self.of_tasks.remove(&task);
+            self.by_task.remove(&task);
         }
         self.by_serial.remove(&serial);
         self.unexpired.remove(&record.position());

@@ -51,15 +51,19 @@ impl Acme for Daemon {
         request: Request<v1::AcmeRequest>,
     ) -> Result<Response<v1::AcmeResponse>, Status> {
         // A direct caller could claim any URL, and so relay a request signed for another server.
-        if request.extensions().get::<Peer>().is_none_or(|peer| peer.proof != Some(Proof::Anonymous)) {
+        if request
+            .extensions()
+            .get::<Peer>()
+            .is_none_or(|peer| peer.proof != Some(Proof::Anonymous))
+        {
             return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
         }
         let context = request_context(&request, &[])?;
         let manager = self.manager()?;
         let v1::AcmeRequest { url, jws } = request.into_inner();
-        let jws = Jws::parse(&jws).map_err(of_problem)?;
+        let jws = Jws::parse(&jws).map_err(problem_status)?;
         let reply = match with_call_deadline(manager.acme_submit(&context, &url, &jws)).await {
-            Err(CertError::Acme(problem)) => return Err(of_problem(problem)),
+            Err(CertError::Acme(problem)) => return Err(problem_status(problem)),
             other => other?,
         };
         Ok(Response::new(v1::AcmeResponse {
@@ -74,7 +78,8 @@ impl Acme for Daemon {
         request: Request<v1::AcmeRenewalRequest>,
     ) -> Result<Response<v1::AcmeRenewal>, Status> {
         let state = self.manager()?.read().await?.state;
-        let window = state.acme_renewal(&request.get_ref().certificate_id).map_err(of_problem)?;
+        let window =
+            state.acme_renewal(&request.get_ref().certificate_id).map_err(problem_status)?;
         Ok(Response::new(v1::AcmeRenewal { start: window.start, end: window.end }))
     }
 }
@@ -128,7 +133,7 @@ fn identifier(Identifier { kind, value }: &Identifier) -> v1::AcmeIdentifier {
     v1::AcmeIdentifier { kind: kind.clone(), value: value.clone() }
 }
 
-fn of_problem(problem: Problem) -> Status {
+fn problem_status(problem: Problem) -> Status {
     let (kind, http_status) = problem.kind.parts();
     let subproblems = problem.subproblems.iter().map(|(name, subproblem)| v1::AcmeSubproblem {
         kind: subproblem.kind.parts().0.to_owned(),

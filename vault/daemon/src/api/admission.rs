@@ -90,7 +90,8 @@ pub(super) async fn admit(
             || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
     let newest = if allows_stale {
         // Box this rare path, so that it does not enlarge every call's future.
-        let caught_up = Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
+        let caught_up =
+            Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
         caught_up.ok().and_then(Result::ok)
     } else {
         // Yield first, so that calls that arrived together can share one request to Raft, which
@@ -113,7 +114,8 @@ fn require(rights: &Rights, rule: CallRule) -> Result<(), AccessRefusal> {
             rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cluster)).map_err(|_| {
                 let allowed =
                     if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
-                RefusalKind::Denied.because(format!("only {allowed} may do this: {reason}. Retry as root"))
+                RefusalKind::Denied
+                    .because(format!("only {allowed} may do this: {reason}. Retry as root"))
             })
         }),
         CallRule::Authenticated => rights.require_login(),

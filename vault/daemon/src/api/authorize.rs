@@ -40,11 +40,11 @@ const DETAIL_CHARS_MAX: usize = 255;
 
 /// Returns the memory and time limits for an operator's call. Calls that have their own queues or
 /// buffer their response reserve more memory.
-fn terms(call: Call) -> CallLimits {
+fn limits_for(call: Call) -> CallLimits {
     if can_block(call) {
         return blocking::LIMITS;
     }
-    let least_kib = match call {
+    let min_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
         Call::AuditQuery => AUDIT_CALL_KIB,
         Call::MountsList | Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => {
@@ -57,7 +57,7 @@ fn terms(call: Call) -> CallLimits {
         _ if call.who() == CallRule::Login => LOGIN_BYTES_MAX,
         _ => REQUEST_BYTES_MAX,
     };
-    CallLimits { longest: max_bytes, least_kib, is_prompt: true }
+    CallLimits { max_bytes, min_kib, is_prompt: true }
 }
 
 /// A tower layer that wraps services in the gate.
@@ -153,9 +153,9 @@ where
         let Some([call_pace, body_pace]) = paces else { return future };
         if let Some(runtime) = main_runtime {
             let on_canceled = |_| Ok(Status::internal("the call was canceled").into_http());
-            return Box::pin(
-                async move { runtime.spawn(call_pace.run(future)).await.unwrap_or_else(on_canceled) },
-            );
+            return Box::pin(async move {
+                runtime.spawn(call_pace.run(future)).await.unwrap_or_else(on_canceled)
+            });
         }
         Box::pin(async move { Ok(quota::paced(call_pace.run(future).await?, body_pace)) })
     }
@@ -194,7 +194,7 @@ impl GateLayer {
         let mut freshness = read_consistency::read(call, &head.headers)?;
         let mut reservation = None;
         if let Some(key) = audit.key {
-            let (metered, new_reservation) = self.quotas.meter(key, terms(call), body)?;
+            let (metered, new_reservation) = self.quotas.meter(key, limits_for(call), body)?;
             (body, reservation) = (metered, Some(new_reservation));
             let Admission { rights, newest: newest_index, refused: denial } =
                 admit(&self.daemon, actor, call, freshness).await?;
@@ -307,8 +307,10 @@ impl CallAudit {
         let rights = current_rights.as_ref().unwrap_or(&self.rights);
         let right =
             self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);
-        let name =
-            response.extensions().get::<TouchedObjects>().and_then(|touched| touched.name.as_deref());
+        let name = response
+            .extensions()
+            .get::<TouchedObjects>()
+            .and_then(|touched| touched.name.as_deref());
         let binding = right.and_then(|(verb, kind)| match name {
             Some(name) => rights.binding_for(&RequiredRight::new(verb, kind, name)),
             None => rights.binding_for_some(verb, kind),
@@ -380,11 +382,11 @@ fn is_one_change(path: &str) -> bool {
 /// Determines the kind of caller. A local peer has already passed the socket's permission check.
 /// The user who runs a rootless daemon appears as root in the daemon's user namespace.
 pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
-    static OWN: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
+    static DAEMON_UID: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
     match &peer.proof {
         Some(Proof::Key(_) | Proof::Anonymous) => Caller::Remote,
-        None if peer.uid == *OWN && is_rootless => Caller::Owner,
-        None if peer.uid == *OWN => Caller::Root,
+        None if peer.uid == *DAEMON_UID && is_rootless => Caller::Owner,
+        None if peer.uid == *DAEMON_UID => Caller::Root,
         Some(Proof::Certificate(_)) | None => Caller::Operator,
     }
 }

@@ -106,7 +106,8 @@ where
                 let find_quota = || authorizer.and_then(|_| quota_for(caller, call, claim));
                 // A starting manager rejects calls from other managers, except probes, until it has
                 // had time to learn whether any of them were removed.
-                let is_starting = authorizer.is_some_and(|manager| !manager.dialer().is_raft_started());
+                let is_starting =
+                    authorizer.is_some_and(|manager| !manager.dialer().is_raft_started());
                 if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
                     Err(Status::unavailable("this manager is starting"))
                 } else {
@@ -145,9 +146,9 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
             // Reserve memory for two assignment messages, which is how many can be queued if the
             // node stops reading.
             let is_large = call == Call::DispatcherAssignments;
-            let least_kib = if is_large { 2 * (ASSIGNMENT_BYTES_MAX >> 10) } else { CALL_KIB };
+            let min_kib = if is_large { 2 * (ASSIGNMENT_BYTES_MAX >> 10) } else { CALL_KIB };
             // The first message of a task's log stream may arrive late.
-            let limits = CallLimits { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
+            let limits = CallLimits { max_bytes: REQUEST_BYTES_MAX, min_kib, is_prompt: false };
             Some((LimitKey::Node(id), limits))
         }
         // A caller can only be a `Stranger` here if it has lost privileges since it connected.
@@ -155,7 +156,7 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
             let max_bytes = STRANGER_MESSAGE_BYTES_MAX;
             Some((
                 LimitKey::Certified,
-                CallLimits { longest: max_bytes, least_kib: CALL_KIB, is_prompt: true },
+                CallLimits { max_bytes, min_kib: CALL_KIB, is_prompt: true },
             ))
         }
         Caller::Manager | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => None,

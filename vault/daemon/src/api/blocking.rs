@@ -29,7 +29,7 @@ const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
 /// The limits of a call that can block. They are small because thousands may arrive at once.
 pub(super) const LIMITS: CallLimits =
-    CallLimits { longest: 8 << 10, least_kib: 16, is_prompt: true };
+    CallLimits { max_bytes: 8 << 10, min_kib: 16, is_prompt: true };
 
 /// The changes that wake a query.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -127,7 +127,9 @@ impl CompatServer {
         let record = Record::new(self.daemon.wall_time(), actor, attribution);
         let record = Record { outcome: code.unsigned_abs(), ..record };
         // An aggregated record names one identity, so it must not count other callers' requests.
-        let key = rights.identity().map_or(LimitKey::Strangers, |identity| LimitKey::Identity(identity.id));
+        let key = rights
+            .identity()
+            .map_or(LimitKey::Strangers, |identity| LimitKey::Identity(identity.id));
         self.daemon.record_call(RecordedCall { record, key: Some(key) });
         Status::unauthenticated("permission denied")
     }
@@ -156,8 +158,9 @@ impl CompatServer {
         body: &mut BodyDataStream,
     ) -> Result<Response, Status> {
         let timeout_error = |_| Status::invalid_argument("the request body did not arrive in time");
-        let (body, _permit) =
-            timeout(public::READ_TIMEOUT, self.receive(&sender, body)).await.map_err(timeout_error)??;
+        let (body, _permit) = timeout(public::READ_TIMEOUT, self.receive(&sender, body))
+            .await
+            .map_err(timeout_error)??;
         let key = response_quota(&sender);
         let calls = self.calls.clone().map_request(move |mut call: Request<tonic::body::Body>| {
             call.extensions_mut().insert(sender.clone());
@@ -206,12 +209,12 @@ impl CompatServer {
         if length <= CHUNK_BYTES {
             return Ok(response);
         }
-        let permit =
-            self.responses.of(key).try_acquire_many_owned(kib(length)).map_err(|_| {
-                Status::resource_exhausted("too many unread responses: read or cancel some of them")
-            })?;
+        let permit = self.responses.of(key).try_acquire_many_owned(kib(length)).map_err(|_| {
+            Status::resource_exhausted("too many unread responses: read or cancel some of them")
+        })?;
         let (mut head, body) = response.into_parts();
-        let bytes = to_bytes(body, length).await.map_err(|error| Status::from_error(error.into()))?;
+        let bytes =
+            to_bytes(body, length).await.map_err(|error| Status::from_error(error.into()))?;
         head.headers.insert(CONTENT_LENGTH, length.into());
         let chunks = stream::unfold((bytes, permit), async |(mut rest, permit)| {
             // Copy the chunk, because a slice would keep the whole response in memory.

@@ -39,21 +39,21 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(super) struct OpenConnections {
-    all: Mutex<Vec<OpenConnection>>,
+    connections: Mutex<Vec<OpenConnection>>,
     pub(super) suspects: Suspects,
 }
 
 struct OpenConnection {
     proven: ProvenIdentity,
     /// Whether the connection is served as unauthenticated.
-    is_strangers: bool,
+    is_unauthenticated: bool,
     /// The highest privilege level that the peer has had. The connection is closed if the peer's
     /// level drops below it.
-    was: PeerPrivilege,
+    privilege: PeerPrivilege,
     since: Instant,
     /// The time at which the privilege dropped.
-    over: Option<Instant>,
-    end: oneshot::Sender<()>,
+    revoked_at: Option<Instant>,
+    close_tx: oneshot::Sender<()>,
 }
 
 impl OpenConnections {
@@ -64,7 +64,14 @@ impl OpenConnections {
         let privilege = privilege_of(caller);
         let is_unauthenticated = rank == Rank::Stranger;
         let since = Instant::now();
-        self.all.lock().push(OpenConnection { proven: identity, is_strangers: is_unauthenticated, was: privilege, since, over: None, end: close_tx });
+        self.connections.lock().push(OpenConnection {
+            proven: identity,
+            is_unauthenticated,
+            privilege,
+            since,
+            revoked_at: None,
+            close_tx,
+        });
         CloseSignal::awaited(close_rx)
     }
 
@@ -77,15 +84,15 @@ impl OpenConnections {
         now_secs: u64,
     ) -> (Duration, Vec<(NodeId, KeyPin)>) {
         let mut first_uses = Vec::new();
-        let mut connections = self.all.lock();
+        let mut connections = self.connections.lock();
         let remaining = std::mem::take(&mut *connections).into_iter().filter_map(|mut connection| {
-            if connection.end.is_closed() {
+            if connection.close_tx.is_closed() {
                 return None;
             }
             let privilege = privilege_of(caller(&connection.proven, manager, state, now_secs).0);
-            if connection.is_strangers && privilege > PeerPrivilege::Stranger {
+            if connection.is_unauthenticated && privilege > PeerPrivilege::Stranger {
                 // Make the node reconnect, so that it is served with its actual privileges.
-                connection.end.send(()).ok();
+                connection.close_tx.send(()).ok();
                 return None;
             }
             if privilege > PeerPrivilege::Certified {
@@ -95,21 +102,21 @@ impl OpenConnections {
             // anyone with the root key can open any number of them.
             let is_expired =
                 privilege == PeerPrivilege::Certified && connection.since.elapsed() > STRANGER_CONNECTION_TTL;
-            if privilege >= connection.was && !is_expired {
-                (connection.was, connection.over) = (privilege, None);
-            } else if connection.over.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_GRACE {
+            if privilege >= connection.privilege && !is_expired {
+                (connection.privilege, connection.revoked_at) = (privilege, None);
+            } else if connection.revoked_at.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_GRACE {
                 let node = connection.proven.node().map(|claim| claim.node.as_str());
                 tracing::info!(
                     node,
                     "connection closed: the node was removed or demoted, or its key was replaced"
                 );
-                connection.end.send(()).ok();
+                connection.close_tx.send(()).ok();
                 return None;
             }
             Some(connection)
         });
         *connections = remaining.collect();
-        let has_revoked = connections.iter().any(|connection| connection.over.is_some());
+        let has_revoked = connections.iter().any(|connection| connection.revoked_at.is_some());
         (if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
     }
 
@@ -126,7 +133,8 @@ impl OpenConnections {
                 self.check(&manager, &view.state, manager.wall_time().secs());
             // Add this manager's own node key. Other managers never see it in use, because managers
             // authenticate to each other with their peer keys.
-            first_uses.extend(in_use(&manager).ok().and_then(|claim| first_use(&view.state, &claim)));
+            first_uses
+                .extend(in_use(&manager).ok().and_then(|claim| first_use(&view.state, &claim)));
             let cooldown = throttle.end();
             in_use_since.retain(|key, _| first_uses.contains(key));
             for key in first_uses {
@@ -136,13 +144,13 @@ impl OpenConnections {
                 in_use_since.iter().filter(|(_, since)| since.elapsed() > KEY_PROPAGATION_DELAY);
             let keys: Vec<_> = propagated.map(|(key, _)| *key).collect();
             if !keys.is_empty() && revocation.is_finished() {
-                revocation = tokio::spawn(revoke_former_keys(Arc::clone(&manager), keys));
+                revocation = tokio::spawn(revoke_previous_keys(Arc::clone(&manager), keys));
             }
             let forged = if self.suspects.are_due() {
                 // Use a linearizable read. Otherwise, a manager with a slow disk could mistake a
                 // newly issued certificate for a forged one.
                 let latest = manager.read().await;
-                latest.map_or_else(|_| Vec::new(), |view| self.suspects.found(&view.state))
+                latest.map_or_else(|_| Vec::new(), |view| self.suspects.take_forged(&view.state))
             } else {
                 Vec::new()
             };
@@ -167,7 +175,7 @@ impl OpenConnections {
 
 /// Revokes the previous keys of these nodes, so that stolen copies become useless. Failures are
 /// retried at the next check.
-async fn revoke_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
+async fn revoke_previous_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
     for (id, pin) in first_uses {
         if let Err(error) = manager.act(Action::Node(NodeAction::RetireOldKeys(id, pin))).await {
             tracing::debug!(%id, %error, "cannot revoke a node's previous keys yet");
@@ -189,7 +197,7 @@ enum PeerPrivilege {
 fn first_use(state: &State, claim: &Claim) -> Option<(NodeId, KeyPin)> {
     let id = NodeId::parse(&claim.node).ok()?;
     let pin = KeyPin(*claim.key.bytes());
-    state.has_former_keys(id, pin).then_some((id, pin))
+    state.has_old_keys(id, pin).then_some((id, pin))
 }
 
 fn privilege_of(caller: Caller) -> PeerPrivilege {

@@ -42,7 +42,12 @@ impl ConnectionSlots {
             // The evicted connection may already be closing.
             evicted.send(()).ok();
         }
-        ConnectionSlot { slots: Arc::clone(self), from: key, number, lost: CloseSignal::awaited(close_rx) }
+        ConnectionSlot {
+            slots: Arc::clone(self),
+            from: key,
+            number,
+            lost: CloseSignal::awaited(close_rx),
+        }
     }
 }
 
@@ -70,7 +75,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.slots.0.lock().leave(self.from, self.number);
+        self.slots.0.lock().release(self.from, self.number);
     }
 }
 
@@ -82,7 +87,7 @@ mod tests {
 
     #[tokio::test]
     async fn work_is_canceled_when_its_slot_is_lost() {
-        let slots = ConnectionSlots::new(Share { total: 1, each: 1 });
+        let slots = ConnectionSlots::new(Share { total: 1, per_key: 1 });
         let key = LimitKey::User(1);
         let mut first = slots.take(key);
         assert_eq!(first.run_while_held(async { 1 }).await.unwrap(), 1);

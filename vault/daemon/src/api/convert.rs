@@ -11,7 +11,7 @@ use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
-use coffer_core::secret::{Class, Version, VersionLabel, Versioned};
+use coffer_core::secret::{Class, Secret, Version, VersionLabel};
 use coffer_core::service::TaskSpec;
 use coffer_core::service::task::{Task, TaskState};
 use coffer_core::service::volume::HolderKind;
@@ -81,7 +81,7 @@ pub(super) fn user_unless_owner<T>(request: &Request<T>) -> Option<u32> {
     (!is_owner(request)).then_some(uid)
 }
 
-pub(super) fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, RequestError> {
+pub(super) fn required_field<T>(field: &'static str, value: Option<T>) -> Result<T, RequestError> {
     value.ok_or(RequestError::Missing { field })
 }
 
@@ -150,28 +150,28 @@ pub(super) struct Page<T> {
     messages: Vec<T>,
     bytes: usize,
     last: String,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl<T: Message> Page<T> {
     pub(super) fn of(limit: usize) -> Self {
-        Self { limit, messages: Vec::new(), bytes: 0, last: String::new(), is_cut: false }
+        Self { limit, messages: Vec::new(), bytes: 0, last: String::new(), is_truncated: false }
     }
 
     /// Adds a message. Returns `false` if the page is full, in which case the message belongs on
     /// the next page.
     pub(super) fn push(&mut self, name: &str, message: T) -> bool {
-        self.push_taking(name, message, 0)
+        self.push_sized(name, message, 0)
     }
 
     /// Like `push`, for a message that occupies `memory_bytes` when decoded. Clients reject
     /// responses that would use too much memory.
-    pub(super) fn push_taking(&mut self, name: &str, message: T, memory_bytes: u64) -> bool {
+    pub(super) fn push_sized(&mut self, name: &str, message: T, memory_bytes: u64) -> bool {
         let memory_bytes = usize::try_from(memory_bytes).unwrap_or(PAGE_BYTES_MAX);
         let bytes = self.bytes + message.encoded_len().max(memory_bytes);
         let has_space = self.messages.is_empty() || bytes <= PAGE_BYTES_MAX;
         if self.messages.len() >= self.limit || !has_space {
-            self.is_cut = true;
+            self.is_truncated = true;
             return false;
         }
         self.bytes = bytes;
@@ -182,7 +182,7 @@ impl<T: Message> Page<T> {
 
     /// Returns the messages and the cursor for the next page, which is empty on the last page.
     pub(super) fn finish(self) -> (Vec<T>, String) {
-        let next = if self.is_cut { self.last } else { String::new() };
+        let next = if self.is_truncated { self.last } else { String::new() };
         (self.messages, next)
     }
 }
@@ -195,7 +195,7 @@ pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), R
     Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
-pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versioned) -> v1::Value {
+pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secret) -> v1::Secret {
     let to_holder = |to_holder: Holder| v1::Holder {
         version: to_holder.version,
         service: state.holder_name(to_holder.service),
@@ -219,7 +219,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
         holders.partition(|holder| rights.may(Verb::See, Kind::Service, &holder.service));
     let holders = visible.into_iter().chain(anonymize(hidden));
     let driver = state.driver(object.id);
-    v1::Value {
+    v1::Secret {
         id: object.id.to_string(),
         version_index: object.meta.version_index,
         created_at: nanos(object.meta.created_at),
@@ -236,7 +236,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
         version_limit: state.version_limit(class, object).versions(),
         holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
         rotation: object.rotation().map(|rotation| schedules::describe(rights, rotation)),
-        ..v1::Value::default()
+        ..v1::Secret::default()
     }
 }
 
@@ -245,7 +245,8 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
 fn anonymize(holders: Vec<v1::Holder>) -> impl Iterator<Item = v1::Holder> {
     let mut totals = BTreeMap::new();
     for v1::Holder { version, tasks, containers, units, .. } in holders {
-        let new_total = || v1::Holder { version, service: HIDDEN.to_owned(), ..v1::Holder::default() };
+        let new_total =
+            || v1::Holder { version, service: HIDDEN.to_owned(), ..v1::Holder::default() };
         let total = totals.entry(version).or_insert_with(new_total);
         total.tasks += tasks;
         total.containers += containers;
@@ -258,20 +259,23 @@ pub(super) fn value_with_versions(
     state: &State,
     rights: &Rights,
     class: Class,
-    object: &Versioned,
+    object: &Secret,
     now: Timestamp,
-) -> v1::Value {
+) -> v1::Secret {
     // Only show sizes to callers who may read the value, because even the length of a password
     // leaks information.
     let can_read = rights.may(Verb::Read, class, object.name.as_str());
-    let canary_version = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
+    let canary_version =
+        object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let statuses = state.version_statuses(object);
     // Every object has a standby version, so show the label only where it is in use.
     let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
     let labels_for = |number| {
         let status = statuses.iter().find(|status| status.number == number);
-        let deleted = status.filter(|status| !status.is_readable(now)).map(|_| "(deleted)".to_owned());
-        let canary = Some(format!("canary={}", object.canary)).filter(|_| canary_version == Some(number));
+        let deleted =
+            status.filter(|status| !status.is_readable(now)).map(|_| "(deleted)".to_owned());
+        let canary =
+            Some(format!("canary={}", object.canary)).filter(|_| canary_version == Some(number));
         let standby = (has_standby && object.standby() == number).then(VersionLabel::standby);
         let labels = object.labels_of(number).chain(&standby).map(VersionLabel::to_string);
         labels.chain(canary).chain(deleted).collect()
@@ -287,20 +291,18 @@ pub(super) fn value_with_versions(
         },
         is_object: version.form.is_object(),
     };
-    v1::Value {
+    v1::Secret {
         versions: object.versions.iter().map(version).collect(),
         ..value(state, rights, class, object)
     }
 }
 
 /// Returns a config's data, or nothing if the caller may not read it.
-pub(super) fn data(
-    manager: &Manager,
-    rights: &Rights,
-    object: &Versioned,
-) -> Result<Vec<u8>, Status> {
+pub(super) fn data(manager: &Manager, rights: &Rights, object: &Secret) -> Result<Vec<u8>, Status> {
     let can_read = rights.may(Verb::Read, Kind::Config, object.name.as_str());
-    let Some(version) = object.current_version().filter(|_| can_read) else { return Ok(Vec::new()) };
+    let Some(version) = object.current_version().filter(|_| can_read) else {
+        return Ok(Vec::new());
+    };
     let plaintext = manager.open_version(Class::Config, object.id, version)?;
     Ok(plaintext.expose().to_vec())
 }
@@ -379,7 +381,9 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         leader: node.raft_id == raft_status.leader,
         reachability: match node.status {
             NodeStatus::Down => v1::Reachability::Unreachable,
-            NodeStatus::Ready if member.is_some_and(|member| member.is_voter && !member.is_gaining_vote) => {
+            NodeStatus::Ready
+                if member.is_some_and(|member| member.is_voter && !member.is_gaining_vote) =>
+            {
                 v1::Reachability::Reachable
             }
             NodeStatus::Ready | NodeStatus::Unknown => v1::Reachability::Unknown,
@@ -416,7 +420,7 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         runs_images: node.machine.runs_images,
         engine_silent_since: node.machine.engine_silent_since.map_or(0, nanos),
         unconfirmed: !node.is_confirmed(),
-        renewal_pending: node.trust.asked_secs.is_some(),
+        renewal_pending: node.trust.renewal_requested_secs.is_some(),
     }
 }
 
@@ -427,7 +431,8 @@ mod tests {
     // Covers case 7 in docs/attacks.md.
     #[test]
     fn page_size_is_capped() {
-        for (requested, expected) in [(0, 100), (1, 1), (1_000, 1_000), (1_001, 1_000), (u32::MAX, 1_000)]
+        for (requested, expected) in
+            [(0, 100), (1, 1), (1_000, 1_000), (1_001, 1_000), (u32::MAX, 1_000)]
         {
             assert_eq!(page(requested, "").1, expected, "requested {requested}");
         }

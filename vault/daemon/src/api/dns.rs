@@ -25,7 +25,7 @@ use datagram::DatagramSocket;
 
 /// The limit on TCP connections, counted by source address. When it is reached, the oldest
 /// connection of the address with the most connections is closed.
-const CONNECTIONS: Share = Share { total: 256, each: 64 };
+const CONNECTIONS: Share = Share { total: 256, per_key: 64 };
 /// The limit on open connections, including evicted ones that have not closed yet.
 const OPEN_MAX: usize = CONNECTIONS.total + 16;
 /// How long a TCP client may take to send its next query and read the response.

@@ -4,7 +4,7 @@
 use coffer_core::state::command::Refusal;
 use coffer_manager::recovery::backup::{OpenError, SaveError};
 use coffer_manager::recovery::restore::RestoreError;
-pub(super) use coffer_manager::status::{of_manager_call, of_refusal};
+pub(super) use coffer_manager::status::{call_error_status, refusal_status};
 use coffer_manager::{ClusterInitError, LockingError};
 use coffer_os::error_chain::chain;
 use tonic::metadata::MetadataValue;
@@ -28,7 +28,7 @@ pub(super) trait OrStatus<T> {
 
 impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
     fn or_status(self) -> Result<T, Status> {
-        self.map_err(|refusal| of_refusal(&refusal.into()))
+        self.map_err(|refusal| refusal_status(&refusal.into()))
     }
 }
 
@@ -40,32 +40,32 @@ fn wrong_role(role: &'static str, error: &CallError) -> Status {
     status
 }
 
-pub(super) fn of_call(error: &CallError) -> Status {
+pub(super) fn call_status(error: &CallError) -> Status {
     match error {
         CallError::NotInACluster => wrong_role("none", error),
         CallError::Locked => wrong_role("locked", error),
         CallError::Worker => wrong_role("worker", error),
-        CallError::Manager(error) => of_manager_call(error),
+        CallError::Manager(error) => call_error_status(error),
         CallError::Role(_) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::Value(_) => Status::new(Code::Internal, error.to_string()),
     }
 }
 
-pub(super) fn of_init(error: &InitError) -> Status {
+pub(super) fn init_status(error: &InitError) -> Status {
     match error {
-        InitError::Exists => of_refusal(&Refusal::ClusterExists),
+        InitError::Exists => refusal_status(&Refusal::ClusterExists),
         InitError::Address(address) => Status::new(Code::InvalidArgument, address.to_string()),
         InitError::Found(ClusterInitError::Call(error))
-        | InitError::Restore(RestoreError::Call(error)) => of_manager_call(error),
+        | InitError::Restore(RestoreError::Call(error)) => call_error_status(error),
         InitError::Port(_) => Status::new(Code::Unavailable, chain(error)),
-        InitError::Join(error) => of_join(error),
+        InitError::Join(error) => join_status(error),
         InitError::Found(_) | InitError::Restore(_) => Status::new(Code::Internal, chain(error)),
-        InitError::Call(error) => of_call(error),
-        InitError::Locking(error) => of_locking(error),
+        InitError::Call(error) => call_status(error),
+        InitError::Locking(error) => locking_status(error),
     }
 }
 
-pub(super) fn of_force(error: &ForceError) -> Status {
+pub(super) fn force_status(error: &ForceError) -> Status {
     let code = match error {
         ForceError::NotInACluster
         | ForceError::Locked
@@ -77,9 +77,9 @@ pub(super) fn of_force(error: &ForceError) -> Status {
     Status::new(code, chain(error))
 }
 
-pub(super) fn of_save(error: &SaveError) -> Status {
+pub(super) fn save_status(error: &SaveError) -> Status {
     match error {
-        SaveError::Call(error) => of_manager_call(error),
+        SaveError::Call(error) => call_error_status(error),
         SaveError::KeysMissing | SaveError::NoCluster => {
             Status::new(Code::FailedPrecondition, error.to_string())
         }
@@ -87,11 +87,11 @@ pub(super) fn of_save(error: &SaveError) -> Status {
 }
 
 /// Reports any problem with an uploaded backup as an invalid argument.
-pub(super) fn of_backup(error: &OpenError) -> Status {
+pub(super) fn backup_status(error: &OpenError) -> Status {
     Status::new(Code::InvalidArgument, error.to_string())
 }
 
-pub(super) fn of_leave(error: &LeaveError) -> Status {
+pub(super) fn leave_status(error: &LeaveError) -> Status {
     let code = match error {
         LeaveError::NotInACluster
         | LeaveError::LastManager
@@ -105,18 +105,18 @@ pub(super) fn of_leave(error: &LeaveError) -> Status {
     Status::new(code, chain(error))
 }
 
-pub(super) fn of_locking(error: &LockingError) -> Status {
+pub(super) fn locking_status(error: &LockingError) -> Status {
     match error {
         LockingError::Off | LockingError::Superseded => {
             Status::new(Code::FailedPrecondition, error.to_string())
         }
         LockingError::DiskTimeout => Status::new(Code::Unavailable, error.to_string()),
-        LockingError::Call(error) => of_manager_call(error),
+        LockingError::Call(error) => call_error_status(error),
         LockingError::Value(_) => Status::new(Code::Internal, error.to_string()),
     }
 }
 
-pub(super) fn of_unlock(error: &UnlockError) -> Status {
+pub(super) fn unlock_status(error: &UnlockError) -> Status {
     let code = match error {
         UnlockError::NotInACluster | UnlockError::NotLocked => Code::FailedPrecondition,
         UnlockError::Text(_) => Code::InvalidArgument,
@@ -128,7 +128,7 @@ pub(super) fn of_unlock(error: &UnlockError) -> Status {
     Status::new(code, chain(error))
 }
 
-fn of_join(error: &JoinError) -> Status {
+fn join_status(error: &JoinError) -> Status {
     let code = match error {
         JoinError::Token(_)
         | JoinError::Refused(_)
@@ -154,7 +154,7 @@ fn of_join(error: &JoinError) -> Status {
 
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
-        of_call(&error)
+        call_status(&error)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use coffer_core::id::ObjectId;
 use coffer_core::secret::expiry::{Expiry, ExpiryChange};
-use coffer_core::secret::{Class, VersionLabel, Versioned};
+use coffer_core::secret::{Class, Secret, VersionLabel};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_proto::v1;
@@ -30,7 +30,7 @@ pub(super) fn parse_date(
 }
 
 /// Describes a secret's expiry, unless it has no such settings.
-pub(super) fn message(secret: &Versioned) -> Option<v1::Expiry> {
+pub(super) fn message(secret: &Secret) -> Option<v1::Expiry> {
     let Expiry { dates, max_age_secs, warn_secs } = secret.expiry();
     let deadline = secret.deadline();
     let message = v1::Expiry {

@@ -47,8 +47,8 @@ pub(super) struct HandshakePermit {
 pub(super) struct Handshaker {
     pub(super) tls: Arc<Tls>,
     pub(super) daemon: Weak<Daemon>,
-    pub(super) open: OpenConnections,
-    pub(super) arrivals: NodePortSlots,
+    pub(super) open_connections: OpenConnections,
+    pub(super) slots: NodePortSlots,
     pub(super) turns: Arc<PollLimiter>,
     pub(super) rejections: RejectionLog,
 }
@@ -107,15 +107,16 @@ impl Handshaker {
         let HandshakePermit { mut slot, task } = permit;
         let deadline = Instant::now() + Duration::from_millis(HANDSHAKE_MS_MAX);
         wire.set_nodelay()?;
-        let connection = slot.run_while_held(timeout_at(deadline, NewConnection::read(wire))).await???;
-        let origin = self.arrivals.origin(peer, connection.route);
+        let connection =
+            slot.run_while_held(timeout_at(deadline, NewConnection::read(wire))).await???;
+        let origin = self.slots.origin(peer, connection.route);
         let is_direct = connection.route == Route::Direct;
         if !is_direct {
-            slot = self.arrivals.handshake_slot(origin);
+            slot = self.slots.handshake_slot(origin);
         }
         // Allocate the large future only now, because many connections may never send anything.
         let routing = route_connection(connection, origin.address, &self.tls, &self.daemon);
-        let routing = Box::pin(self.turns.take(routing));
+        let routing = Box::pin(self.turns.run(routing));
         let routed = slot.run_while_held(timeout_at(deadline, routing)).await???;
         drop((slot, task));
         match routed {
@@ -144,27 +145,28 @@ impl Handshaker {
                 if let ProvenIdentity::Node(claim) = &identity {
                     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                     let certificate = certificate.map_or_else(Vec::new, |leaf| leaf.to_vec());
-                    self.open.suspects.observe(&certificate, claim, &state);
+                    self.open_connections.suspects.observe(&certificate, claim, &state);
                 }
-                let (caller, node) = caller(&identity, &manager, &state, manager.wall_time().secs());
+                let (caller, node) =
+                    caller(&identity, &manager, &state, manager.wall_time().secs());
                 let (rank, limit_key) = limit_class(caller, node, from);
-                (rank, self.open.add(identity.clone(), caller, rank), limit_key)
+                (rank, self.open_connections.add(identity.clone(), caller, rank), limit_key)
             }
             _ => (Rank::Stranger, CloseSignal::never(), from.into()),
         };
-        let slot = self.arrivals.connection_slot(from, (rank, limit_key));
+        let slot = self.slots.connection_slot(from, (rank, limit_key));
         let peer = NodePeer { proven: identity, address: is_direct.then_some(from), origin: from };
         Ok(Connection::new(stream, peer, rank, close_signal, slot))
     }
 
     /// Forwards a connection to the leader until either side closes it.
     async fn forward(&self, proxied: ProxiedConnection, from: IpAddr) {
-        let mut slot = self.arrivals.forwarded_slot(from);
+        let mut slot = self.slots.forwarded_slot(from);
         let start = Instant::now();
         let result = slot.run_while_held(proxied.proxy(&self.daemon)).await.flatten();
         if is_node_connection(start.elapsed()) {
             // Remember the address, because the node will reconnect shortly.
-            self.arrivals.mark_authenticated(from);
+            self.slots.mark_authenticated(from);
         }
         if let Err(error) = result {
             tracing::debug!(%from, %error, "a connection to the leader failed");

@@ -30,7 +30,7 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 
 /// The limit on concurrent connections, far above normal use on one host. When it is reached, the
 /// oldest connection of the user with the most connections is closed.
-const CONNECTIONS: Share = Share { total: 1_024, each: 768 };
+const CONNECTIONS: Share = Share { total: 1_024, per_key: 768 };
 /// The limit on open connections, including evicted ones that have not closed yet. Further
 /// connections wait in the kernel's backlog.
 const OPEN_MAX: usize = CONNECTIONS.total + 64;
@@ -127,7 +127,7 @@ pub(super) struct Connection {
     stream: Stream,
     peer: Peer,
     /// For a remote peer, completes when the network connection closes.
-    cut: Option<oneshot::Receiver<Infallible>>,
+    closed: Option<oneshot::Receiver<Infallible>>,
     /// The bytes read to detect the protocol, which are replayed to the server.
     peeked: VecDeque<u8>,
     /// The connection's slot, or `None` if another task is watching it for eviction.
@@ -142,7 +142,7 @@ pub(super) struct RemotePeer {
     pub proof: Proof,
     pub address: IpAddr,
     /// Completes when the connection closes.
-    pub cut: oneshot::Receiver<Infallible>,
+    pub closed: oneshot::Receiver<Infallible>,
 }
 
 /// Routes each connection to the server for its protocol, until the gRPC server stops. Accept
@@ -194,7 +194,7 @@ async fn accept(
                 let stream = Corked::new(Either::Left(stream));
                 let peeked = VecDeque::new();
                 let slot = Some(slots.take(peer.counted_as));
-                return Connection { stream, peer, cut: None, peeked, slot, _open: permit };
+                return Connection { stream, peer, closed: None, peeked, slot, _open: permit };
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -222,11 +222,11 @@ pub(super) const REMOTE_UID: u32 = u32::MAX - 1;
 impl Connection {
     /// Wraps the local end of a relayed TLS connection. It has no slot, because the relaying task
     /// holds the slot and watches for eviction.
-    pub(super) fn of_remote(stream: DuplexStream, key: LimitKey, remote: RemotePeer) -> Self {
+    pub(super) fn from_remote(stream: DuplexStream, key: LimitKey, remote: RemotePeer) -> Self {
         let peer = Peer::remote(remote.proof, key, remote.address);
         let stream = Corked::new(Either::Right(stream));
         let peeked = VecDeque::new();
-        Self { stream, peer, cut: Some(remote.cut), peeked, slot: None, _open: None }
+        Self { stream, peer, closed: Some(remote.closed), peeked, slot: None, _open: None }
     }
 
     /// Returns an error if the slot has been lost. Otherwise, registers the waker.
@@ -299,15 +299,15 @@ async fn request(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result
 pub(super) struct DisconnectWatcher {
     /// A local peer's socket.
     descriptor: Option<OwnedFd>,
-    cut: Option<oneshot::Receiver<Infallible>>,
+    closed: Option<oneshot::Receiver<Infallible>>,
     slot: Option<ConnectionSlot>,
 }
 
 impl DisconnectWatcher {
     /// Waits until the peer disconnects or the slot is lost. A half-closed connection does not
     /// count, because the peer may still be reading.
-    pub(super) async fn gone(self) {
-        let Self { descriptor, cut: closed, slot } = self;
+    pub(super) async fn disconnected(self) {
+        let Self { descriptor, closed, slot } = self;
         match slot {
             Some(mut slot) => drop(slot.run_while_held(hung_up(descriptor, closed)).await),
             None => hung_up(descriptor, closed).await,
@@ -335,13 +335,13 @@ async fn hung_up(descriptor: Option<OwnedFd>, closed: Option<oneshot::Receiver<I
 impl Connection {
     /// Prepares the connection for the HTTP/1 server, which flushes only once and does not detect
     /// disconnects. Disables write buffering, and duplicates the descriptor to watch the peer.
-    pub(super) fn of_docker(&mut self) -> io::Result<DisconnectWatcher> {
+    pub(super) fn prepare_http1(&mut self) -> io::Result<DisconnectWatcher> {
         self.stream.uncork();
         let descriptor = match self.stream.get_ref() {
             Either::Left(socket) => Some(socket.as_fd().try_clone_to_owned()?),
             Either::Right(_) => None,
         };
-        Ok(DisconnectWatcher { descriptor, cut: self.cut.take(), slot: self.slot.take() })
+        Ok(DisconnectWatcher { descriptor, closed: self.closed.take(), slot: self.slot.take() })
     }
 }
 
@@ -404,7 +404,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_local_connection_times_out() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
         let slots = ConnectionSlots::new(CONNECTIONS);
@@ -417,10 +417,10 @@ mod tests {
     // Covers case 53 in docs/attacks.md.
     #[tokio::test]
     async fn evicted_connection_counts_until_closed() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
-        let slots = ConnectionSlots::new(Share { total: 1, each: 1 });
+        let slots = ConnectionSlots::new(Share { total: 1, per_key: 1 });
         let permits = Arc::new(Semaphore::new(2));
         let mut clients = Vec::new();
         for _ in 0..3 {

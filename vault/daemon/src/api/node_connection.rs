@@ -25,7 +25,7 @@ pub(super) struct Connection {
     peer: NodePeer,
     pub(super) rank: Rank,
     /// Fires when the node loses privileges.
-    end: CloseSignal,
+    close_signal: CloseSignal,
     slot: ConnectionSlot,
     /// The remaining allowance, if the peer is unauthenticated.
     allowance: Option<StrangerAllowance>,
@@ -45,7 +45,7 @@ pub(super) struct NodePeer {
 /// The byte and time limits for an unauthenticated peer.
 struct StrangerAllowance {
     bytes_left: usize,
-    over: Pin<Box<Sleep>>,
+    deadline: Pin<Box<Sleep>>,
 }
 
 impl Connection {
@@ -58,18 +58,18 @@ impl Connection {
     ) -> Self {
         let allowance = (rank == Rank::Stranger).then(|| StrangerAllowance {
             bytes_left: STRANGER_BYTES_MAX,
-            over: Box::pin(sleep(STRANGER_CONNECTION_TTL)),
+            deadline: Box::pin(sleep(STRANGER_CONNECTION_TTL)),
         });
-        Self { stream: Corked::new(stream), peer, rank, end: close_signal, slot, allowance }
+        Self { stream: Corked::new(stream), peer, rank, close_signal, slot, allowance }
     }
 
     /// Returns an error if the connection must close. Otherwise, registers the waker. Also called
     /// on writes, because the server stops reading from a peer that never reads.
     fn poll_allowed(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        self.end.poll(context)?;
+        self.close_signal.poll(context)?;
         self.slot.poll(context)?;
         if let Some(allowance) = &mut self.allowance {
-            let is_expired = allowance.over.as_mut().poll(context).is_ready();
+            let is_expired = allowance.deadline.as_mut().poll(context).is_ready();
             return if is_expired { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) };
         }
         Ok(())

@@ -103,13 +103,20 @@ async fn serve(
     let (main_tx, main_rx) = mpsc::channel(1);
     let (overflow_tx, overflow_rx) = mpsc::channel(1);
     let (strangers_tx, strangers_rx) = mpsc::channel(1);
-    let connections = Connections { few: main_tx, crowd: overflow_tx, strangers: strangers_tx };
+    let connections = Connections { main: main_tx, overflow: overflow_tx, strangers: strangers_tx };
     let open_connections = OpenConnections::default();
     let slots = NodePortSlots::default();
     let limiter = Arc::clone(&daemon.turns);
     let rejections = RejectionLog::default();
     let weak_daemon = Arc::downgrade(&daemon);
-    let handshaker = Handshaker { tls, daemon: weak_daemon, open: open_connections, arrivals: slots, turns: limiter, rejections };
+    let handshaker = Handshaker {
+        tls,
+        daemon: weak_daemon,
+        open_connections,
+        slots,
+        turns: limiter,
+        rejections,
+    };
     let handshaker = Arc::new(handshaker);
     let monitored = Arc::clone(&handshaker);
     let manager = daemon.manager().ok();
@@ -144,8 +151,8 @@ async fn serve(
 /// separate runtime so that they delay no other work.
 #[derive(Clone)]
 struct Connections {
-    few: mpsc::Sender<io::Result<Connection>>,
-    crowd: mpsc::Sender<io::Result<Connection>>,
+    main: mpsc::Sender<io::Result<Connection>>,
+    overflow: mpsc::Sender<io::Result<Connection>>,
     strangers: mpsc::Sender<io::Result<Connection>>,
 }
 
@@ -154,9 +161,9 @@ impl Connections {
         let Some(connection) = handshake.await else { return };
         let queue = match connection.rank {
             Rank::Stranger => &self.strangers,
-            Rank::Node if is_busy => &self.crowd,
+            Rank::Node if is_busy => &self.overflow,
             // Traffic between managers must not wait behind other nodes.
-            Rank::Node | Rank::Manager => &self.few,
+            Rank::Node | Rank::Manager => &self.main,
         };
         // The channel is closed only while the server is shutting down.
         queue.send(Ok(connection)).await.ok();
@@ -165,7 +172,7 @@ impl Connections {
 
 async fn monitor_connections(handshaker: &Handshaker, manager: Option<Arc<Manager>>) {
     if let Some(manager) = manager {
-        handshaker.open.monitor(manager, &handshaker.arrivals).await;
+        handshaker.open_connections.monitor(manager, &handshaker.slots).await;
     }
     // There is nothing to monitor once consensus has stopped. Never return, because the daemon
     // closes the port when it stops the manager.
@@ -180,14 +187,18 @@ async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connec
         match listener.accept().await {
             Ok((stream, from)) => {
                 let Some(daemon) = handshaker.daemon.upgrade() else { return };
-                let origin = handshaker.arrivals.origin(from.ip(), Route::Direct);
+                let origin = handshaker.slots.origin(from.ip(), Route::Direct);
                 let permit =
-                    HandshakePermit { slot: handshaker.arrivals.handshake_slot(origin), task };
-                let is_busy = handshaker.arrivals.is_busy();
+                    HandshakePermit { slot: handshaker.slots.handshake_slot(origin), task };
+                let is_busy = handshaker.slots.is_busy();
                 let handshaker = Arc::clone(&handshaker);
                 let handshake = async move { handshaker.handshake(stream, from, permit).await };
                 let routing = connections.clone().take(handshake, is_busy);
-                drop(if is_busy { daemon.node_runtime.spawn(routing) } else { tokio::spawn(routing) });
+                drop(if is_busy {
+                    daemon.node_runtime.spawn(routing)
+                } else {
+                    tokio::spawn(routing)
+                });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");

@@ -25,7 +25,7 @@ const FEW_HANDSHAKES: usize = 16;
 
 /// All handshake and connection slots on the node port.
 pub(super) struct NodePortSlots {
-    known: Mutex<KnownAddresses>,
+    addresses: Mutex<KnownAddresses>,
     handshakes: ByRank,
     connections: ByRank,
 }
@@ -66,10 +66,10 @@ impl ByRank {
 
 impl Default for NodePortSlots {
     fn default() -> Self {
-        let new_slots = |total| ConnectionSlots::new(Share { total, each: total });
-        let node_share = Share { total: NODE_HANDSHAKES_MAX, each: NODE_HANDSHAKES_EACH_MAX };
+        let new_slots = |total| ConnectionSlots::new(Share { total, per_key: total });
+        let node_share = Share { total: NODE_HANDSHAKES_MAX, per_key: NODE_HANDSHAKES_EACH_MAX };
         Self {
-            known: Mutex::default(),
+            addresses: Mutex::default(),
             handshakes: ByRank {
                 strangers: new_slots(STRANGER_HANDSHAKES_MAX),
                 nodes: ConnectionSlots::new(node_share),
@@ -87,12 +87,12 @@ impl Default for NodePortSlots {
 impl NodePortSlots {
     /// Updates the managers' addresses from their node records.
     pub(super) fn record(&self, state: &State) {
-        self.known.lock().record(state.managers().map(|node| node.addr.as_str()));
+        self.addresses.lock().record(state.managers().map(|node| node.addr.as_str()));
     }
 
     /// Classifies a connection before its handshake.
     pub(super) fn origin(&self, peer: IpAddr, route: Route) -> Origin {
-        self.known.lock().origin(peer, route)
+        self.addresses.lock().origin(peer, route)
     }
 
     /// Takes a slot for a handshake.
@@ -119,7 +119,7 @@ impl NodePortSlots {
 
     /// Records that a node has authenticated from this address.
     pub(super) fn mark_authenticated(&self, from: IpAddr) {
-        self.known.lock().prove(from);
+        self.addresses.lock().prove(from);
     }
 
     /// Returns whether there are enough connections or handshakes to slow down other work.

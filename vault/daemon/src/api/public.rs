@@ -35,9 +35,9 @@ pub(super) use payer::Payer;
 
 /// The limit on connections without a client certificate, counted by source address. It is separate
 /// so that a fleet of ACME clients and people who are logging in do not evict each other.
-const ANONYMOUS: Share = Share { total: 512, each: 256 };
+const ANONYMOUS: Share = Share { total: 512, per_key: 256 };
 /// The limit on connections whose latest request had a valid token, counted by identity.
-const WITH_TOKEN: Share = Share { total: 1_024, each: 512 };
+const WITH_TOKEN: Share = Share { total: 1_024, per_key: 512 };
 pub(super) const CONNECTIONS_MAX: usize = ANONYMOUS.total + WITH_TOKEN.total;
 /// The size limit for a request's line and headers.
 pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_RECEIVE_TIMEOUT};
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_os::cpu_share::Pace;
+use coffer_os::cpu_share::CpuShare;
 use coffer_os::per_key::PerKey;
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;
@@ -31,9 +31,9 @@ pub(super) struct Quotas(Arc<PerKey<LimitKey, Semaphore>>);
 #[derive(Clone, Copy)]
 pub(super) struct CallLimits {
     /// The maximum message size.
-    pub longest: usize,
+    pub max_bytes: usize,
     /// The minimum reservation, which covers the call itself, its headers and its queues.
-    pub least_kib: usize,
+    pub min_kib: usize,
     /// Whether the first message's timeout starts with the call rather than with its first byte.
     pub is_prompt: bool,
 }
@@ -82,7 +82,10 @@ impl AsRef<[u8]> for ReservedBytes {
 
 /// Ties a frame to the reservation. HTTP/2 takes a whole frame as soon as one byte can be sent, and
 /// buffers it until the peer reads it.
-fn reserve_frame(frame: Frame<Bytes>, reservation: &Arc<Reservation>) -> Result<Frame<Bytes>, Status> {
+fn reserve_frame(
+    frame: Frame<Bytes>,
+    reservation: &Arc<Reservation>,
+) -> Result<Frame<Bytes>, Status> {
     if let Some(data) = frame.data_ref() {
         reservation.hold(data.len().div_ceil(1 << 10))?;
     }
@@ -103,17 +106,17 @@ impl Quotas {
         body: Body,
     ) -> Result<(Body, Arc<Reservation>), Status> {
         let reservation = Reservation { quota: self.of(key), permit: Mutex::default() };
-        reservation.hold(limits.least_kib)?;
+        reservation.hold(limits.min_kib)?;
         let reservation = Arc::new(reservation);
         let metered = Metered {
             body,
-            longest: limits.longest,
+            max_bytes: limits.max_bytes,
             reserved: Arc::clone(&reservation),
             head: Vec::new(),
             missing: 0,
             is_awaited: limits.is_prompt,
-            begun: limits.is_prompt.then(Instant::now),
-            late: None,
+            started_at: limits.is_prompt.then(Instant::now),
+            timer: None,
         };
         Ok((Body::new(metered), reservation))
     }
@@ -123,7 +126,7 @@ impl Quotas {
 /// arrives, because that is when the decoder allocates the whole message.
 struct Metered {
     body: Body,
-    longest: usize,
+    max_bytes: usize,
     reserved: Arc<Reservation>,
     /// The part of the next header that has arrived.
     head: Vec<u8>,
@@ -133,9 +136,9 @@ struct Metered {
     is_awaited: bool,
     /// The time at which the call started, if the first message's timeout is measured from then. It
     /// is cleared once that message has arrived.
-    begun: Option<Instant>,
+    started_at: Option<Instant>,
     /// The deadline timer, created lazily because most messages arrive immediately.
-    late: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Metered {
@@ -160,15 +163,15 @@ impl Metered {
         }
         self.is_awaited = self.missing > 0 || !self.head.is_empty();
         if !self.is_awaited {
-            (self.late, self.begun) = (None, None);
+            (self.timer, self.started_at) = (None, None);
         }
         Ok(())
     }
 
     /// Reserves memory for a message. A call holds enough for its largest message so far.
     fn reserve(&self, length: usize) -> Result<(), Status> {
-        if length > self.longest {
-            let max = self.longest;
+        if length > self.max_bytes {
+            let max = self.max_bytes;
             return Err(Status::out_of_range(format!(
                 "message is {length} bytes, but the limit is {max}"
             )));
@@ -187,10 +190,10 @@ impl hyper::body::Body for Metered {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let poll = Pin::new(&mut self.body).poll_frame(context);
         if poll.is_pending() && self.is_awaited {
-            let deadline = self.begun.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
-            self.late.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+            let deadline = self.started_at.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
+            self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         }
-        if self.late.as_mut().is_some_and(|timer| timer.as_mut().poll(context).is_ready()) {
+        if self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(context).is_ready()) {
             return Poll::Ready(Some(Err(Status::deadline_exceeded(
                 "the message did not arrive in time",
             ))));
@@ -261,11 +264,11 @@ impl hyper::body::Body for MeteredResponse {
 }
 
 /// Charges the caller for the CPU time spent on the response body, such as a stream.
-pub(super) fn paced(response: Response<Body>, pace: Pace) -> Response<Body> {
+pub(super) fn paced(response: Response<Body>, pace: CpuShare) -> Response<Body> {
     response.map(|body| Body::new(Paced(body, pace)))
 }
 
-struct Paced(Body, Pace);
+struct Paced(Body, CpuShare);
 
 impl hyper::body::Body for Paced {
     type Data = Bytes;
@@ -288,7 +291,7 @@ impl hyper::body::Body for Paced {
 mod tests {
     use super::*;
 
-    const TERMS: CallLimits = CallLimits { longest: 4 << 20, least_kib: 0, is_prompt: false };
+    const LIMITS: CallLimits = CallLimits { max_bytes: 4 << 20, min_kib: 0, is_prompt: false };
 
     /// A body that yields the given chunks and then stays pending.
     struct ScriptedBody(Vec<Vec<u8>>);
@@ -321,7 +324,7 @@ mod tests {
     ) -> (Result<(), tonic::Code>, Arc<Reservation>) {
         let count = chunks.len();
         let (mut body, reservation) = quotas
-            .meter(key, TERMS, Body::new(ScriptedBody(chunks)))
+            .meter(key, LIMITS, Body::new(ScriptedBody(chunks)))
             .expect("the quota is not exhausted");
         for _ in 0..count {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
@@ -368,9 +371,12 @@ mod tests {
         let response_bytes = 4 << 20;
         let respond = async || {
             let (_, reservation) =
-                quotas.meter(key, TERMS, Body::empty()).expect("the quota is not exhausted");
-            meter_response(Response::new(Body::new(ScriptedBody(vec![vec![0; response_bytes]]))), reservation)
-                .await
+                quotas.meter(key, LIMITS, Body::empty()).expect("the quota is not exhausted");
+            meter_response(
+                Response::new(Body::new(ScriptedBody(vec![vec![0; response_bytes]]))),
+                reservation,
+            )
+            .await
         };
         let mut unread = Vec::new();
         for _ in 0..CALLER_QUOTA_KIB / (response_bytes >> 10) {
@@ -404,7 +410,7 @@ mod tests {
         ] {
             let expected = times_out.then_some(tonic::Code::DeadlineExceeded);
             assert_eq!(
-                stall_error(CallLimits { is_prompt, ..TERMS }, &chunks).await,
+                stall_error(CallLimits { is_prompt, ..LIMITS }, &chunks).await,
                 expected,
                 "{chunks:?}"
             );
@@ -413,10 +419,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn first_message_deadline_includes_admission_time() {
-        let limits = CallLimits { is_prompt: true, ..TERMS };
+        let limits = CallLimits { is_prompt: true, ..LIMITS };
         let empty_body = Body::new(ScriptedBody(Vec::new()));
         let start = Instant::now();
-        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, limits, empty_body).unwrap();
+        let (mut body, _) =
+            Quotas::default().meter(LimitKey::Certified, limits, empty_body).unwrap();
         sleep_until(start + MESSAGE_RECEIVE_TIMEOUT / 2).await;
         poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.unwrap().unwrap_err();
         assert_eq!(start.elapsed().as_secs(), MESSAGE_RECEIVE_TIMEOUT.as_secs());
@@ -433,7 +440,8 @@ mod tests {
                 .expect("the body has another frame")
                 .expect("the frame arrives before the deadline");
         }
-        let last_frame = tokio::time::timeout(2 * MESSAGE_RECEIVE_TIMEOUT, next()).await.ok().flatten();
+        let last_frame =
+            tokio::time::timeout(2 * MESSAGE_RECEIVE_TIMEOUT, next()).await.ok().flatten();
         last_frame.map(|frame| frame.unwrap_err().code())
     }
 }

@@ -30,7 +30,8 @@ pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status>
         }
         _ => None,
     });
-    freshness.ok_or_else(|| Status::invalid_argument("coffer-read: expected \"stale\" or a log index"))
+    freshness
+        .ok_or_else(|| Status::invalid_argument("coffer-read: expected \"stale\" or a log index"))
 }
 
 /// Returns the freshness that the gate attached to the request.

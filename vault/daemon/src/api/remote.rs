@@ -48,10 +48,10 @@ pub(crate) use port::HostOverride;
 
 /// The limit on concurrent remote connections, which is separate from the local limit. When it is
 /// reached, the oldest connection of the client with the most connections is closed.
-const CONNECTIONS: Share = Share { total: 256, each: 128 };
+const CONNECTIONS: Share = Share { total: 256, per_key: 128 };
 /// The limit on connections that have not authenticated or logged in yet. They are counted by
 /// source address.
-const HANDSHAKES: Share = Share { total: 256, each: 256 };
+const HANDSHAKES: Share = Share { total: 256, per_key: 256 };
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// How many decrypted bytes are buffered in each direction: one TLS record.
@@ -104,7 +104,7 @@ struct RemoteServer {
     daemon: Arc<Daemon>,
     acceptor: TlsAcceptor,
     certificates: Arc<Certificates>,
-    present: watch::Sender<Option<Arc<ClientTrust>>>,
+    trust: watch::Sender<Option<Arc<ClientTrust>>>,
     slots: Arc<ConnectionSlots>,
     servers: Servers,
     public: PublicServer,
@@ -152,7 +152,7 @@ impl Remote {
                 &certificates,
             ))),
             certificates,
-            present: watch::Sender::new(None),
+            trust: watch::Sender::new(None),
             slots: ConnectionSlots::new(CONNECTIONS),
             servers,
             public: PublicServer::new(daemon, vault),
@@ -249,9 +249,9 @@ impl RemoteServer {
     /// Applies newly loaded TLS files to both new and open connections.
     fn apply_files(&self, loaded: LoadedFiles) {
         let clients = &self.daemon.meters().clients;
-        let is_closed = loaded.present.is_none();
-        self.present.send_replace(loaded.present);
-        let problem = loaded.trouble.map(|problem| chain(&problem));
+        let is_closed = loaded.trust.is_none();
+        self.trust.send_replace(loaded.trust);
+        let problem = loaded.problem.map(|problem| chain(&problem));
         if clients.set_tls_problem(problem.clone()) {
             match problem {
                 Some(error) if is_closed => {
@@ -307,7 +307,7 @@ impl RemoteServer {
         let (proof, key) = caller.proof(from);
         let rejection = match &caller {
             RemoteCaller::Stranger(key) => {
-                Some(RemoteCaller::why_unknown(&self.daemon, key, from.ip()))
+                Some(RemoteCaller::rejection_reason(&self.daemon, key, from.ip()))
             }
             RemoteCaller::Client(_) | RemoteCaller::Session(..) => {
                 slot = self.slots.take(key);
@@ -334,7 +334,8 @@ impl RemoteServer {
         let Some(peer_chain) = stream.get_ref().1.peer_certificates() else {
             return Some(Arrival::Anonymous(stream));
         };
-        let caller = RemoteCaller::of(peer_chain, from, &self.daemon, self.present.subscribe()).await?;
+        let caller =
+            RemoteCaller::of(peer_chain, from, &self.daemon, self.trust.subscribe()).await?;
         // A Vault client may present an unrelated certificate, and rely on its token.
         if matches!(caller, RemoteCaller::Stranger(_))
             && stream.get_ref().1.alpn_protocol() != Some(b"h2")
@@ -369,8 +370,8 @@ async fn relay(
     let (_closed_tx, closed) = oneshot::channel();
     let is_key = matches!(proof, Proof::Key(_));
     let routing = async move {
-        let remote = RemotePeer { proof, address: from.ip().to_canonical(), cut: closed };
-        let mut connection = Connection::of_remote(theirs, key, remote);
+        let remote = RemotePeer { proof, address: from.ip().to_canonical(), closed };
+        let mut connection = Connection::from_remote(theirs, key, remote);
         match (connection.greeting().await, rejection) {
             (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
             (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),

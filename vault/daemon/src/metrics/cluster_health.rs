@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::unlock::UnlockFacts;
-use coffer_core::health::{Facts, ManagerFacts, TimeFacts, Warning};
+use coffer_core::health::{HealthFacts, ManagerFacts, TimeFacts, Warning};
 use coffer_core::id::NodeId;
 use coffer_core::node::membership::MembershipView;
 use coffer_core::node::{Node, NodeStatus};
-use coffer_core::schedule::{ServiceTroubles, troubles};
-use coffer_core::state::{CertificateTroubles, DeliveryTroubles, ExpiryTroubles, State};
+use coffer_core::schedule::{ServiceProblems, service_problems};
+use coffer_core::state::{CertificateProblems, DeliveryProblems, ExpiryProblems, State};
 use coffer_manager::Manager;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
@@ -33,9 +33,9 @@ pub(crate) struct ManagerHealth {
 /// The health of the whole cluster. It is available even without a majority.
 pub(crate) struct ClusterHealth {
     pub view: View,
-    pub standing: RaftStatus,
+    pub raft_status: RaftStatus,
     pub managers: Vec<ManagerHealth>,
-    pub facts: Facts,
+    pub facts: HealthFacts,
 }
 
 impl ClusterHealth {
@@ -48,13 +48,13 @@ impl ClusterHealth {
             manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
         let reports = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &reports, Some(has_read));
-        health.facts.certificates = health.view.state.certificate_troubles(health.facts.now_secs);
-        health.facts.rotations = health.view.state.rotation_troubles();
-        health.facts.expiry = health.view.state.expiry_troubles(health.facts.time.now);
+        health.facts.certificates = health.view.state.certificate_problems(health.facts.now_secs);
+        health.facts.rotations = health.view.state.rotation_failures();
+        health.facts.expiry = health.view.state.expiry_problems(health.facts.time.now);
         // Task status is not updated while there is no leader.
         if health.facts.has_leader {
-            health.facts.services = troubles(&health.view.state, health.facts.time.now);
-            health.facts.delivery = health.view.state.delivery_troubles(health.facts.time.now);
+            health.facts.services = service_problems(&health.view.state, health.facts.time.now);
+            health.facts.delivery = health.view.state.delivery_problems(health.facts.time.now);
         }
         health
     }
@@ -84,7 +84,7 @@ impl ClusterHealth {
         let cluster = state.cluster();
         let missing = managers.iter().filter(|peer| !has_leader && peer.facts.has_missed_call);
         let times = manager.times();
-        let facts = Facts {
+        let facts = HealthFacts {
             now_secs: times.wall.secs(),
             time: TimeFacts {
                 now: times.now,
@@ -115,34 +115,37 @@ impl ClusterHealth {
             disk_free: manager.space().free(),
             disk_reserve: RESERVE_BYTES,
             disk_hangs: matches!(manager.consensus().disk().state(), DiskState::Hangs { .. }),
-            memory_used: state.whole_memory_bytes(),
+            memory_used: state.total_memory_bytes(),
             memory_budget: manager.memory_budget(),
-            is_rotating: state.oldest_epoch() != state.wanted_epoch(),
+            is_rotating: state.oldest_epoch() != state.requested_epoch(),
             has_autolock: cluster.is_some_and(|cluster| cluster.unlock_key.is_some()),
-            is_unlock_key_pending: cluster.is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
+            is_unlock_key_pending: cluster
+                .is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
             unlock: unlock_facts(manager, &managers, reports),
             founded_secs: cluster.map_or(u64::MAX, |cluster| cluster.meta.created_at.secs()),
             forged: manager.meters().forged.seen().1,
-            is_root_known_to_former: state.pending_actions().root_rotation.is_some()
+            is_root_key_exposed: state.pending_actions().root_rotation.is_some()
                 && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
-            is_api_root_known_to_former: cluster
+            is_api_root_key_exposed: cluster
                 .and_then(|cluster| cluster.api_root.as_ref())
-                .is_some_and(|root| root.is_known_to_former_manager),
+                .is_some_and(|root| root.is_exposed),
             api: manager.meters().clients.facts(),
-            audit_findings: cluster.map(|cluster| cluster.audit.findings.clone()).unwrap_or_default(),
+            audit_findings: cluster
+                .map(|cluster| cluster.audit.findings.clone())
+                .unwrap_or_default(),
             audit_sinks: manager.audit().sinks(),
             backups: cluster.map(|cluster| cluster.backups.clone()).unwrap_or_default(),
             webhook: state.webhook().map(|webhook| webhook.status.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
-            expiry: ExpiryTroubles::default(),
-            services: ServiceTroubles::default(),
+            expiry: ExpiryProblems::default(),
+            services: ServiceProblems::default(),
             rotations: Vec::new(),
-            delivery: DeliveryTroubles::default(),
-            certificates: CertificateTroubles::default(),
+            delivery: DeliveryProblems::default(),
+            certificates: CertificateProblems::default(),
             peer_warnings: reported_warnings(reports),
         };
-        Self { view, standing: raft_status, managers, facts }
+        Self { view, raft_status, managers, facts }
     }
 }
 
@@ -179,7 +182,11 @@ fn silent_engines(state: &State) -> Vec<String> {
     silent().map(name).collect()
 }
 
-fn unlock_facts(manager: &Manager, managers: &[ManagerHealth], reports: &PeerReports) -> UnlockFacts {
+fn unlock_facts(
+    manager: &Manager,
+    managers: &[ManagerHealth],
+    reports: &PeerReports,
+) -> UnlockFacts {
     let has_command = |peer: &ManagerHealth| match reports.get(&peer.node_id)? {
         PeerReport::Report(report) => Some(report.has_unlock_command),
         PeerReport::Refusal | PeerReport::Silence => None,
@@ -188,7 +195,7 @@ fn unlock_facts(manager: &Manager, managers: &[ManagerHealth], reports: &PeerRep
     let enrollment = &manager.locking().enrollment;
     UnlockFacts {
         has_command: enrollment.has_command(),
-        trouble: enrollment.trouble(),
+        problem: enrollment.problem(),
         has_peer_with_command: managers.iter().any(|peer| has_command(peer) == Some(true)),
         peers_without_command: without_command.map(|peer| peer.facts.hostname.clone()).collect(),
     }
@@ -240,10 +247,9 @@ fn managers(
                 digests,
                 has_missed_call: reports.get(&member.node_id) == Some(&PeerReport::Silence),
                 certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
-                certificate_lifetime_secs: view
-                    .state
-                    .cluster()
-                    .map_or(0, |cluster| certificate_lifetime_secs(cluster).min(own_lifetime_secs(record))),
+                certificate_lifetime_secs: view.state.cluster().map_or(0, |cluster| {
+                    certificate_lifetime_secs(cluster).min(issued_lifetime_secs(record))
+                }),
                 clock: if is_local { Some(ClockOffset::default()) } else { clock },
                 node: NodeId::parse(&member.node_id).ok(),
             },
@@ -254,7 +260,7 @@ fn managers(
 
 /// Returns the lifetime of a node's certificate, so that one issued before `--cert-expiry` was
 /// raised is not reported as overdue.
-fn own_lifetime_secs(node: Option<&Arc<Node>>) -> u64 {
+fn issued_lifetime_secs(node: Option<&Arc<Node>>) -> u64 {
     let der = node.and_then(|node| pem_to_der(&node.certificate).ok()?.into_iter().next());
     let claim = der.and_then(|der| Claim::of(&der).ok());
     claim.map_or(u64::MAX, |claim| claim.not_after_secs.saturating_sub(claim.issued_secs()))

@@ -39,15 +39,15 @@ pub(super) type TextResponse = Response<String>;
 
 /// Builds a plain-text response.
 pub(super) fn text(status: StatusCode, body: &str) -> TextResponse {
-    answer(status, "text/plain; charset=utf-8", body.to_owned())
+    build_response(status, "text/plain; charset=utf-8", body.to_owned())
 }
 
 /// Builds a response in the Prometheus text format.
 pub(super) fn metrics(body: String) -> TextResponse {
-    answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
+    build_response(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 
-fn answer(status: StatusCode, content_type: &'static str, body: String) -> TextResponse {
+fn build_response(status: StatusCode, content_type: &'static str, body: String) -> TextResponse {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -96,7 +96,8 @@ where
                 waiting.push_back(evict);
                 connections.spawn(async move {
                     // Drop clients that are too slow to send the request or read the response.
-                    let exchange = serve_connection(stream, handler.as_ref(), &response_permits, evicted);
+                    let exchange =
+                        serve_connection(stream, handler.as_ref(), &response_permits, evicted);
                     timeout(REQUEST_TIMEOUT, exchange).await.ok();
                     drop(permit);
                 });

@@ -78,7 +78,7 @@ fn process(text: &mut MetricsWriter) {
         "coffer_feature_level_supported",
         "The highest feature level that this cofferd supports.",
     );
-    text.gauge(level, f64::from(Level::known().0));
+    text.gauge(level, f64::from(Level::max_supported().0));
     let memory = of("process_resident_memory_bytes", "Resident memory size of the daemon.");
     text.gauges(memory, &sample(resident_bytes()));
     let files = of("process_open_fds", "Number of file descriptors that the daemon has open.");
@@ -136,7 +136,7 @@ fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
 }
 
 fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let ClusterHealth { standing: raft_status, facts, view, .. } = health;
+    let ClusterHealth { raft_status, facts, view, .. } = health;
     let applied = view.applied_index();
     for (name, help, value) in [
         ("coffer_raft_term", "The current Raft term.", number(raft_status.term)),
@@ -177,7 +177,7 @@ fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
 }
 
 /// Writes a family with one sample for each manager that has a value.
-fn of_members(
+fn member_gauges(
     text: &mut MetricsWriter,
     managers: &[ManagerHealth],
     family: Family,
@@ -193,12 +193,14 @@ fn of_members(
 
 fn controllers(text: &mut MetricsWriter, manager: &Manager) {
     let statuses = manager.controllers().all();
-    let labels: Vec<_> = statuses.iter().map(|(name, status)| ([("controller", *name)], status)).collect();
+    let labels: Vec<_> =
+        statuses.iter().map(|(name, status)| ([("controller", *name)], status)).collect();
     let failures: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, status)| (&labels[..], f64::from(status.failures))).collect();
     let help = "Consecutive failed runs of the controller.";
     text.gauges(of("coffer_controller_failures", help), &failures);
-    let succeeded = labels.iter().filter_map(|(labels, status)| Some((labels, status.succeeded_at?)));
+    let succeeded =
+        labels.iter().filter_map(|(labels, status)| Some((labels, status.succeeded_at?)));
     let succeeded: Vec<(Labels<'_>, f64)> =
         succeeded.map(|(labels, time)| (&labels[..], number(time.secs()))).collect();
     let help = "Time of the controller's last successful run.";
@@ -218,9 +220,10 @@ fn webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
 }
 
 fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
-    let last_index = managers.iter().filter_map(|manager| manager.facts.matched).max().unwrap_or_default();
+    let last_index =
+        managers.iter().filter_map(|manager| manager.facts.matched).max().unwrap_or_default();
     let mut family = |name, help, value: &dyn Fn(&ManagerHealth) -> Option<f64>| {
-        of_members(text, managers, of(name, help), value);
+        member_gauges(text, managers, of(name, help), value);
     };
     family("coffer_raft_member_voter", "Whether the manager is a voter.", &|manager| {
         Some(bool_value(manager.facts.is_voter))
@@ -281,7 +284,10 @@ fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
     );
     let disk = manager.consensus().disk();
     let is_stalled = matches!(disk.state(), DiskState::Hangs { .. });
-    text.gauge(of("coffer_disk_stalled", "Whether the disk is unresponsive."), bool_value(is_stalled));
+    text.gauge(
+        of("coffer_disk_stalled", "Whether the disk is unresponsive."),
+        bool_value(is_stalled),
+    );
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
@@ -302,7 +308,7 @@ fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     let sinks: Vec<_> =
         facts.audit_sinks.iter().map(|sink| ([("sink", sink.name)], sink)).collect();
     let lag: Vec<_> =
-        sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.behind))).collect();
+        sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.backlog))).collect();
     text.gauges(
         of("coffer_audit_sink_lag_records", "Audit records not yet delivered to a sink."),
         &lag,

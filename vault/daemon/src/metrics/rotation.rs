@@ -11,11 +11,13 @@ use super::text::{MetricsWriter, number};
 const REASONS: [&str; 5] = ["paused", "setup", "blocked", "failed", "canary"];
 
 pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let rotations: Vec<_> = health.view.state.scheduled().filter_map(|secret| secret.rotation()).collect();
+    let rotations: Vec<_> =
+        health.view.state.scheduled().filter_map(|secret| secret.rotation()).collect();
     let family = of("coffer_rotation_schedules", "Secrets that have a rotation schedule.");
     text.gauge(family, count(rotations.len()));
 
-    let count_for = |label| count(rotations.iter().filter(|rotation| reason(rotation) == Some(label)).count());
+    let count_for =
+        |label| count(rotations.iter().filter(|rotation| reason(rotation) == Some(label)).count());
     let counts = REASONS.map(|reason| ([("reason", reason)], count_for(reason)));
     text.gauges(
         of("coffer_rotation_schedules_troubled", "Schedules that are stuck or have failed."),
@@ -27,7 +29,9 @@ pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
         of("coffer_rotation_last_success_timestamp_seconds", "When the latest round succeeded."),
         number(last_at.map_or(0, Timestamp::secs)),
     );
-    let overdue = rotations.iter().map(|rotation| health.facts.now_secs.saturating_sub(rotation.next_at.secs()));
+    let overdue = rotations
+        .iter()
+        .map(|rotation| health.facts.now_secs.saturating_sub(rotation.next_at.secs()));
     text.gauge(
         of("coffer_rotation_overdue_seconds", "Time since the oldest unfinished round was due."),
         number(overdue.max().unwrap_or(0)),
@@ -36,7 +40,7 @@ pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
 
 /// Classifies a schedule's trouble as one of `REASONS`.
 fn reason(rotation: &Rotation) -> Option<&'static str> {
-    rotation.trouble.as_ref().map(|_| match rotation.step {
+    rotation.failure.as_ref().map(|_| match rotation.step {
         _ if rotation.paused_index.is_some() => "paused",
         RoundStep::Idle => "setup",
         RoundStep::Canary { .. } | RoundStep::Halted { .. } => "canary",

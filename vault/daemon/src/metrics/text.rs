@@ -89,7 +89,8 @@ impl MetricsWriter {
             let separator = if index == 0 { '{' } else { ',' };
             // Escape the value, so that it cannot break out of its quotes.
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            write!(self.0, "{separator}{label}=\"{value}\"").expect("writing to a String cannot fail");
+            write!(self.0, "{separator}{label}=\"{value}\"")
+                .expect("writing to a String cannot fail");
         }
         let close = if labels.is_empty() { "" } else { "}" };
         writeln!(self.0, "{close} {value}").expect("writing to a String cannot fail");

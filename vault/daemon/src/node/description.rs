@@ -13,7 +13,12 @@ impl Daemon {
     pub(super) fn description(&self) -> WorkerDescription {
         let engine_version = env!("CARGO_PKG_VERSION").to_owned();
         let machine = machine(self.config.engine.is_some(), self.config.is_rootless);
-        WorkerDescription { hostname: hostname(), engine_version, level: Level::known(), machine }
+        WorkerDescription {
+            hostname: hostname(),
+            engine_version,
+            level: Level::max_supported(),
+            machine,
+        }
     }
 
     /// Returns this node's description as a worker that joined with the address `join_addr`.

@@ -98,7 +98,8 @@ impl Daemon {
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
         let _guard = self.role_change.lock().await;
         self.preview_force().await?;
-        let unlock_key = self.manager_to_recover()?.locking().disk_key.unlock_key().map(|locked| locked.key);
+        let unlock_key =
+            self.manager_to_recover()?.locking().disk_key.unlock_key().map(|locked| locked.key);
         self.wind_down().await;
         let limits = || self.config.limits.clone();
         let forced = recovery::force_new_cluster::force_new_cluster(
@@ -111,7 +112,8 @@ impl Daemon {
             Ok((manager, recovered)) => (manager, Ok(recovered)),
             Err(error) => {
                 let reopened =
-                    Manager::open_with(&self.config.state_dir, unlock_key.as_ref(), limits()).await?;
+                    Manager::open_with(&self.config.state_dir, unlock_key.as_ref(), limits())
+                        .await?;
                 (reopened.ok_or(ForceError::NotInACluster)?, Err(error.into()))
             }
         };
@@ -147,7 +149,9 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
             Some(Exclusion::OldKey(_)) | None => {}
         }
         let reply_with_leader = replies.iter().find(|reply| reply.has_leader);
-        let Some(reply_with_leader) = reply_with_leader.filter(|_| !has_leader_lost_majority(manager, &replies)) else {
+        let Some(reply_with_leader) =
+            reply_with_leader.filter(|_| !has_leader_lost_majority(manager, &replies))
+        else {
             return Ok(replies);
         };
         if Instant::now() >= deadline {

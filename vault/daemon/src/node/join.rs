@@ -27,8 +27,8 @@ use coffer_pki::pem::{PemError, pem_to_der};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::token::{JoinToken, RootDigest, TokenError};
 use coffer_pki::{Credentials, rollover};
+use coffer_storage::dir::{Dir, replace};
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::{Folder, replace};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKeys;
@@ -55,7 +55,7 @@ pub struct JoinOptions {
     pub remote: String,
     pub token: Zeroizing<String>,
     pub availability: Availability,
-    pub place: ManagerDescription,
+    pub description: ManagerDescription,
 }
 
 /// A node's role after it has joined.
@@ -162,7 +162,7 @@ async fn join_in_draft(
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
     let home = home::at(state_dir).root()?;
-    let joined = join_in(home.folder(DRAFT)?, options, limits).await?;
+    let joined = join_in(home.subdir(DRAFT)?, options, limits).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
     Ok(joined)
@@ -170,7 +170,7 @@ async fn join_in_draft(
 
 /// Joins a cluster, writing this node's files to an empty directory.
 async fn join_in(
-    dir: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     options: JoinOptions,
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
@@ -183,22 +183,24 @@ async fn join_in(
     let cluster = ClusterId::parse(&claim.cluster)?;
     let channel = contact.dial(addr, &credentials, cluster).await?;
     if claim.role == Role::Manager {
-        let files = enroll_manager(dir, node, credentials, channel, &options.place).await?;
+        let files = enroll_manager(dir, node, credentials, channel, &options.description).await?;
         return Ok(JoinedNode::Manager(Box::new(start_manager(files, limits).await?)));
     }
     let managers = list_managers(channel).await?;
     let membership = Membership { cluster, node, raft_id: NO_RAFT_ID, recovery_epoch: 0 };
-    let addresses =
-        WorkerAddresses { own: options.place.addr.clone(), managers: worker::peers(&managers) };
+    let addresses = WorkerAddresses {
+        local_addr: options.description.addr.clone(),
+        managers: worker::peers(&managers),
+    };
     let disk_key = DiskKey::filled(entropy::fill)?;
     let trusted = TrustedManagers { electors: managers.clone(), managers };
-    let files = WorkerFiles { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted };
+    let files = WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted };
     Ok(JoinedNode::Worker(Box::new(worker::create_worker(files).await?)))
 }
 
 /// Turns a promoted worker into a manager. Its files are written to a new directory, which then
 /// replaces the worker's.
-pub(crate) async fn promoted(
+pub(crate) async fn promote_to_manager(
     state_dir: &Path,
     worker: &Worker,
     description: &ManagerDescription,
@@ -206,12 +208,12 @@ pub(crate) async fn promoted(
 ) -> Result<Manager, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
     let home = home::at(state_dir).root()?;
-    rollovers::copy(worker.folder(), home.folder(DRAFT)?.as_ref())?;
+    rollovers::copy(worker.dir(), home.subdir(DRAFT)?.as_ref())?;
     let node = worker.node_id();
-    let addrs = worker.known().managers;
+    let addrs = worker.addresses().managers;
     let mut enrolled = Err(JoinError::InvalidResponse("no manager is known"));
     for Peer { addr, .. } in addrs {
-        let dir = home.folder(DRAFT)?;
+        let dir = home.subdir(DRAFT)?;
         let credentials = worker.credentials()?;
         enrolled = match dial(worker.client()?, &addr).await {
             Ok(channel) => enroll_manager(dir, node, credentials, channel, description).await,
@@ -233,27 +235,29 @@ async fn start_manager(files: Files, limits: Limits) -> Result<Manager, JoinErro
         && let Some(key) = files.disk_key.unlock_key()
     {
         // If this fails, the running manager tries again and reports the cause.
-        Box::pin(command.store(Arc::clone(&files.folder), &key)).await.ok();
+        Box::pin(command.store(Arc::clone(&files.dir), &key)).await.ok();
     }
     Ok(Box::pin(Manager::start(files, limits)).await?)
 }
 
 /// Writes the worker files for a demoted manager to a new directory next to its current one.
-pub(crate) fn demoted(
+pub(crate) fn write_worker_files(
     state_dir: &Path,
     manager: &Manager,
     credentials: Credentials,
 ) -> Result<WorkerFiles, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
-    let dir = home::at(state_dir).root()?.folder(DRAFT)?;
-    rollovers::copy(manager.locking().folder.as_ref(), dir.as_ref())?;
+    let dir = home::at(state_dir).root()?.subdir(DRAFT)?;
+    rollovers::copy(manager.locking().dir.as_ref(), dir.as_ref())?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
     let managers = other_managers(manager);
-    let addresses =
-        WorkerAddresses { own: manager.announced_address(), managers: worker::peers(&managers) };
+    let addresses = WorkerAddresses {
+        local_addr: manager.announced_address(),
+        managers: worker::peers(&managers),
+    };
     let disk_key = DiskKey::filled(entropy::fill)?;
     let trusted = TrustedManagers { electors: managers.clone(), managers };
-    let files = WorkerFiles { folder: dir, disk_key, membership, credentials, known: addresses, remembered: trusted };
+    let files = WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted };
     files.write()?;
     Ok(files)
 }
@@ -288,14 +292,15 @@ pub(crate) fn commit_draft(state_dir: &Path) -> io::Result<()> {
 
 /// Requests admission to Raft and the data keys, and writes the manager's files.
 async fn enroll_manager(
-    dir: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     node: NodeId,
     credentials: Credentials,
     channel: Channel,
     description: &ManagerDescription,
 ) -> Result<Files, JoinError> {
     let peer_keys = PeerKeys::generate()?;
-    let admitted = client::peers::admit(channel.clone(), description, peer_keys.current.pin()).await?;
+    let admitted =
+        client::peers::admit(channel.clone(), description, peer_keys.current.pin()).await?;
     let managers = list_managers(channel).await?;
     let keyring =
         Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::InvalidResponse("no data keys"))?;
@@ -314,7 +319,7 @@ async fn enroll_manager(
     let context = membership.context();
     let encoded = managers::to_file(&trusted, disk_key.expose(), &context, entropy::random());
     replace(dir.as_ref(), managers::NAME, &encoded)?;
-    let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer: peer_keys };
+    let files = Files { dir, disk_key, keyring, membership, credentials, peer: peer_keys };
     files.write()?;
     Ok(files)
 }
@@ -341,12 +346,12 @@ async fn obtain_certificate(
     let start = Instant::now();
     loop {
         match attempt().await {
-            Err(error @ JoinError::Broken(_)) => attempts.again(error).await?,
+            Err(error @ JoinError::Broken(_)) => attempts.wait_to_retry(error).await?,
             // A busy manager serves new nodes last.
             Err(error @ JoinError::Dial { is_timeout: true, .. })
                 if start.elapsed() < RETRY_TIMEOUTS_FOR =>
             {
-                attempts.again(error).await?;
+                attempts.wait_to_retry(error).await?;
             }
             result => return result,
         }
@@ -358,7 +363,7 @@ struct Attempts(usize);
 
 impl Attempts {
     /// Waits before the next attempt, or returns the error if there are none left.
-    async fn again(&mut self, error: JoinError) -> Result<(), JoinError> {
+    async fn wait_to_retry(&mut self, error: JoinError) -> Result<(), JoinError> {
         if self.0 == ATTEMPTS_MAX {
             return Err(error);
         }
@@ -390,8 +395,8 @@ impl Contact {
             // The manager may rotate its key at any time, even between this query and the
             // connection.
             let key = self.key_now(addr, &tls, cluster).await;
-            match dial(tls.client_of(vec![key])?, addr).await {
-                Err(error @ JoinError::Dial { .. }) => attempts.again(error).await?,
+            match dial(tls.pinned_client(vec![key])?, addr).await {
+                Err(error @ JoinError::Dial { .. }) => attempts.wait_to_retry(error).await?,
                 result => return result,
             }
         }
@@ -403,10 +408,10 @@ impl Contact {
         let poller = ManagerPoller { tls, cluster };
         let newer = poller.ask(addr.to_owned()).await.ok().filter(|response| {
             let node = (cluster.as_str(), self.node.as_str());
-            let presented_key = response.shown.claim.key;
+            let presented_key = response.presented.claim.key;
             rollover::follow(&[self.key], &response.rollovers, node, presented_key)
         });
-        newer.map_or(self.key, |response| response.shown.claim.key)
+        newer.map_or(self.key, |response| response.presented.claim.key)
     }
 }
 
@@ -417,7 +422,8 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     let (channel, server) = dialed.map_err(|error| dial_error(addr, &error))?;
     let root_info = client::ca::root(channel.clone()).await?;
     // Docker's managers speak the same protocol, but only Coffer's report their clock.
-    let remote_secs = root_info.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
+    let remote_secs =
+        root_info.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
     if RootDigest::of(&root_info.roots) != digest {
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
     }

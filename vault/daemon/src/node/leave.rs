@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coffer_agent::worker::WorkerControl;
 use coffer_core::limits::{PEER_REPORT_TIMEOUT, PROBE_TIMEOUT};
-use coffer_core::node::membership::{Obstacle, has_majority};
+use coffer_core::node::membership::{Blocker, has_majority};
 use coffer_core::node::peer_set::ProbeReply;
 use coffer_core::node::{NodeStatus, Role};
 use coffer_core::state::command::{Action, NodeAction, NodeUpdate, Refusal};
@@ -45,7 +45,7 @@ pub enum LeaveError {
     #[error(
         "this manager has not left, because the others still need its vote: {0}. Its demotion continues in the background; leave again once it is a worker"
     )]
-    StillNeeded(Obstacle),
+    StillNeeded(Blocker),
     #[error(
         "this manager has not left, because the others would lose their majority. Start or demote the managers that are down (see coffer status), then leave again"
     )]
@@ -104,7 +104,7 @@ impl Daemon {
         // The next init or join specifies its own listen address.
         self.forget_listen_addr().ok();
         // Stop inherited tasks that were never adopted.
-        for task in self.held() {
+        for task in self.take_inherited() {
             task.end(&self.config.inheritance.supervisor);
         }
         // Records of opened secrets are kept on purpose. Otherwise, a user who read secrets could
@@ -123,7 +123,7 @@ async fn refusal(manager: &Manager) -> LeaveError {
         return LeaveError::LastManager;
     }
     let is_enough = |count| has_majority(count, others.len());
-    let reachable = manager.answering(&others, is_enough).await.len();
+    let reachable = manager.reachable_managers(&others, is_enough).await.len();
     let consequence = if is_enough(reachable) {
         String::new()
     } else {
@@ -157,8 +157,8 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     if is_requested && timeout(ROLE_CHANGE_TIMEOUT, excluded(manager)).await.is_ok() {
         return Ok(true);
     }
-    let blocker = manager.role_obstacle(manager.node_id()).await;
-    Err(LeaveError::StillNeeded(blocker.unwrap_or(Obstacle::Committing)))
+    let blocker = manager.role_blocker(manager.node_id()).await;
+    Err(LeaveError::StillNeeded(blocker.unwrap_or(Blocker::Committing)))
 }
 
 /// Waits until this manager is the only voter. The others may be leaving at the same time.

@@ -54,7 +54,12 @@ impl LockedNode {
     pub(super) fn new(is_locked: bool) -> Self {
         let failed_attempts = AsyncMutex::default();
         let calls = Mutex::new(VecDeque::new());
-        Self { is_locked: AtomicBool::new(is_locked), tried: failed_attempts, calls, cancel_command: Notify::new() }
+        Self {
+            is_locked: AtomicBool::new(is_locked),
+            tried: failed_attempts,
+            calls,
+            cancel_command: Notify::new(),
+        }
     }
 
     pub(super) fn is_locked(&self) -> bool {
@@ -72,7 +77,8 @@ impl LockedNode {
     async fn pause_left(&self, user: Option<u32>) -> Duration {
         let failed_attempts = self.tried.lock().await;
         let failed_at = user.and_then(|user| failed_attempts.get(&user));
-        failed_at.map_or(Duration::ZERO, |failed_at| UNLOCK_PAUSE.saturating_sub(failed_at.elapsed()))
+        failed_at
+            .map_or(Duration::ZERO, |failed_at| UNLOCK_PAUSE.saturating_sub(failed_at.elapsed()))
     }
 
     fn take_calls(&self) -> VecDeque<RecordedCall> {
@@ -96,7 +102,7 @@ impl Daemon {
         }
         drop(calls);
         if let Ok(manager) = self.manager() {
-            manager.audit().called(call);
+            manager.audit().record_call(call);
         }
     }
 
@@ -148,12 +154,12 @@ impl Daemon {
             }
             Err(error) => return Err(error.into()),
         };
-        self.start_found_manager(manager, port).await;
+        self.start_loaded_manager(manager, port).await;
         self.locked.set(false);
         tracing::info!("unlocked");
         if let Ok(manager) = self.manager() {
             for call in self.locked.take_calls() {
-                manager.audit().called(call);
+                manager.audit().record_call(call);
             }
         }
         Ok(())

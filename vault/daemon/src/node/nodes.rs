@@ -38,7 +38,8 @@ impl Daemon {
             let name = node.name().to_owned();
             let raft_id = node.raft_id;
             let role_change = |role, index| RoleChange { id, name, index, raft_id, role };
-            let may_retry = change.expected.is_none() && context.request.is_none() && tries_left > 0;
+            let may_retry =
+                change.expected.is_none() && context.request.is_none() && tries_left > 0;
             manager.judge(&context, &update).await?;
             match (change.role, node.seat.demotion) {
                 (Some(Role::Worker), None) => {
@@ -75,7 +76,7 @@ impl Daemon {
     ) -> Result<Vec<String>, CallError> {
         let (manager, view) = self.view().await?;
         let voters = manager.voters();
-        let reachable = manager.answering(&voters, |count| count == voters.len()).await;
+        let reachable = manager.reachable_managers(&voters, |count| count == voters.len()).await;
         let mut names = Vec::new();
         for id in voters.iter().filter(|id| !reachable.contains(id)) {
             let change = NodeChange { role: Some(Role::Worker), ..NodeChange::default() };

@@ -8,7 +8,7 @@ use coffer_os::address::{self, DEFAULT_LISTEN};
 use coffer_os::port_holder::port_holder;
 use coffer_os::simulation::{self, Port};
 use coffer_raft::RpcHandler;
-use coffer_storage::{folder, home};
+use coffer_storage::{dir, home};
 use coffer_tls::Tls;
 use futures_util::future::BoxFuture;
 
@@ -65,7 +65,7 @@ impl NodePort {
 
 impl Daemon {
     /// Returns the ports that this daemon's flags select.
-    pub(crate) fn own_ports(&self) -> Vec<u16> {
+    pub(crate) fn local_ports(&self) -> Vec<u16> {
         [self.config.confiner.reserved_ports(), &[self.config.listen.port()]].concat()
     }
 
@@ -92,7 +92,7 @@ impl Daemon {
         }
         let (port, addr) = self.advertised(port, addresses.advertise)?;
         let saved = match listen {
-            Some(_) => self.keep_listen_addr(&port).await,
+            Some(_) => self.save_listen_addr(&port).await,
             None => self.forget_listen_addr(),
         };
         saved.map_err(InitError::Port)?;
@@ -111,7 +111,8 @@ impl Daemon {
     /// uses the fallback port on all nodes, even on Docker workers, where the default port is free.
     pub(crate) fn listen_beside(&self, remote: &str, requested: String, advertise: &str) -> String {
         let is_fallback_port = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
-        let use_fallback = requested.is_empty() && is_fallback_port && self.may_use_second_port(advertise);
+        let use_fallback =
+            requested.is_empty() && is_fallback_port && self.may_use_second_port(advertise);
         if use_fallback { SECOND_LISTEN.to_string() } else { requested }
     }
 
@@ -153,11 +154,10 @@ impl Daemon {
         }
     }
 
-    async fn keep_listen_addr(&self, port: &NodePort) -> io::Result<()> {
+    async fn save_listen_addr(&self, port: &NodePort) -> io::Result<()> {
         let home = home::at(&self.config.state_dir);
         let line = format!("{}\n", port.local_addr()?);
-        let write =
-            move || folder::replace(home.root()?.as_ref(), LISTEN_ADDR_FILE, line.as_bytes());
+        let write = move || dir::replace(home.root()?.as_ref(), LISTEN_ADDR_FILE, line.as_bytes());
         simulation::blocking(write).await?
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
-use coffer_core::node::membership::Obstacle;
+use coffer_core::node::membership::Blocker;
 use coffer_core::node::{NodeStatus, Role};
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
@@ -28,11 +28,11 @@ pub enum RoleError {
     #[error(
         "the promotion of {name} has not finished: {obstacle}. It continues in the background; to cancel it, run: coffer node demote {id}"
     )]
-    Promotion { id: NodeId, name: String, obstacle: Obstacle },
+    Promotion { id: NodeId, name: String, obstacle: Blocker },
     #[error(
         "the demotion of {name} has not finished: {obstacle}. It continues in the background; keep the node running until \"coffer status\" no longer lists it"
     )]
-    Demotion { name: String, obstacle: Obstacle },
+    Demotion { name: String, obstacle: Blocker },
     #[error("the role of {0} was changed again by another command: see coffer node ls")]
     Overtaken(String),
 }
@@ -111,10 +111,10 @@ impl Daemon {
     async fn unfinished(&self, change: RoleChange) -> RoleError {
         let RoleChange { id, name, role, .. } = change;
         let blocker = match self.manager() {
-            Ok(manager) => manager.role_obstacle(id).await,
+            Ok(manager) => manager.role_blocker(id).await,
             Err(_) => None,
         };
-        let blocker = blocker.unwrap_or(Obstacle::Committing);
+        let blocker = blocker.unwrap_or(Blocker::Committing);
         match role {
             Role::Manager => RoleError::Promotion { id, name, obstacle: blocker },
             Role::Worker => RoleError::Demotion { name, obstacle: blocker },
@@ -134,7 +134,7 @@ fn is_renewing(manager: &Manager, id: NodeId) -> bool {
     manager.consensus().with_state(|state| {
         state.node(id).is_some_and(|node| {
             let is_running = node.role == Role::Worker && node.status == NodeStatus::Ready;
-            is_running && node.trust.asked_secs.is_some()
+            is_running && node.trust.renewal_requested_secs.is_some()
         })
     })
 }

@@ -50,11 +50,16 @@ impl Daemon {
     }
 
     /// Starts the agent, or switches the running agent to this node's new role.
-    pub(super) fn seat_agent(&self, role: RoleHandle) {
+    pub(super) fn set_agent_role(&self, role: RoleHandle) {
         match &mut *self.agent.lock() {
             Some(agent) => agent.set_role(Some(role)),
             slot @ None => {
-                *slot = Some(AgentHandle::start(&self.tasks, role, self.setup(), self.held()));
+                *slot = Some(AgentHandle::start(
+                    &self.tasks,
+                    role,
+                    self.setup(),
+                    self.take_inherited(),
+                ));
             }
         }
     }
@@ -76,7 +81,7 @@ impl Daemon {
     }
 
     /// Takes the inherited tasks, which go to this process's first agent.
-    pub(super) fn held(&self) -> Vec<HandedOverTask> {
-        std::mem::take(&mut self.held.lock())
+    pub(super) fn take_inherited(&self) -> Vec<HandedOverTask> {
+        std::mem::take(&mut self.inherited.lock())
     }
 }

@@ -22,7 +22,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// The background task that runs while this node is a worker.
 pub(super) struct WorkerTask {
-    words: watch::Sender<WorkerControl>,
+    control: watch::Sender<WorkerControl>,
     task: JoinHandle<()>,
 }
 
@@ -37,10 +37,10 @@ impl Daemon {
         let worker = Arc::new(worker.with_hints(self.config.managers.clone()));
         let (control, control_rx) = watch::channel(WorkerControl::Continue);
         *self.worker.write() = Some(Arc::clone(&worker));
-        let run = run_worker(Weak::clone(&self.own), Arc::clone(&worker), control_rx);
+        let run = run_worker(Weak::clone(&self.weak_self), Arc::clone(&worker), control_rx);
         let task = tokio::spawn(run);
-        self.seat_agent(RoleHandle::Worker(Arc::clone(&worker)));
-        *self.working.lock().await = Some(WorkerTask { words: control, task });
+        self.set_agent_role(RoleHandle::Worker(Arc::clone(&worker)));
+        *self.worker_task.lock().await = Some(WorkerTask { control, task });
         worker
     }
 
@@ -53,9 +53,9 @@ impl Daemon {
 
     /// Stops the worker role. The managers are notified if the node is leaving.
     pub(super) async fn stop_worker(&self, command: WorkerControl) {
-        let Some(worker_task) = self.working.lock().await.take() else { return };
+        let Some(worker_task) = self.worker_task.lock().await.take() else { return };
         self.release_agent(Tasks::Stop).await;
-        worker_task.words.send_replace(command);
+        worker_task.control.send_replace(command);
         // If the task panicked, the panic has already been reported.
         worker_task.task.await.ok();
         *self.worker.write() = None;
@@ -68,16 +68,20 @@ impl Daemon {
         let Ok(_guard) = self.role_change.try_lock() else { return Err(InitError::Exists) };
         // `--advertise-addr` takes precedence over the address that the node joined with, which may
         // be out of date.
-        let join_addr =
-            if self.config.advertise.is_some() { String::new() } else { worker.known().own };
+        let join_addr = if self.config.advertise.is_some() {
+            String::new()
+        } else {
+            worker.addresses().local_addr
+        };
         let (port, addr) = self.node_port(&join_addr).await?;
         let limits = self.config.limits.clone();
         let description = self.manager_description(addr);
-        let manager = join::promoted(&self.config.state_dir, worker, &description, limits).await?;
+        let manager =
+            join::promote_to_manager(&self.config.state_dir, worker, &description, limits).await?;
         tracing::info!(node = %manager.node_id(), "this worker is now a manager");
         *self.worker.write() = None;
         // The worker's session ran in this same task, and has already ended.
-        *self.working.lock().await = None;
+        *self.worker_task.lock().await = None;
         self.start_manager(Arc::new(manager), port).await;
         Ok(())
     }
@@ -90,7 +94,7 @@ impl Daemon {
         let Some(manager) = manager else { return Ok(()) };
         // The worker replaces this certificate as soon as it has a session.
         let credentials = manager.locking().read_identity().map_err(JoinError::from)?;
-        let files = join::demoted(&self.config.state_dir, &manager, credentials)?;
+        let files = join::write_worker_files(&self.config.state_dir, &manager, credentials)?;
         let node = manager.node_id();
         // The manager's files are closed only when the last reference is dropped.
         drop(manager);
@@ -152,7 +156,7 @@ async fn run_worker(
     let info = daemon.upgrade().map(|daemon| WorkerInfo {
         opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
         logs: daemon.logs.clone(),
-        described: daemon.worker_description(&worker.known().own),
+        description: daemon.worker_description(&worker.addresses().local_addr),
         engine_silent_since: daemon.engine_silent_since.clone(),
     });
     let Some(mut info) = info else { return };

@@ -111,14 +111,15 @@ fn record_to(record: Record) -> v1::AuditRecord {
     let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
     let objects = record.touched.iter().zip(versions).map(|(id, version)| {
         let removed = record.removed.iter().find(|object| object.id == *id);
-        let (kind, name) =
-            removed.map(|object| (object.kind.to_string(), object.name.clone())).unwrap_or_default();
+        let (kind, name) = removed
+            .map(|object| (object.kind.to_string(), object.name.clone()))
+            .unwrap_or_default();
         v1::AuditObject { id: id.to_string(), kind, name, version }
     });
     // If the record has no caller, list the nodes that received certificates, so that the reader
     // can see what the record is about.
     let issued = record.issued.iter().filter(|_| record.has_no_caller());
-    let issued = issued.filter_map(|certificate| match &certificate.facts.subject {
+    let issued = issued.filter_map(|certificate| match &certificate.summary.subject {
         Subject::Node { id, .. } => Some(object(id.clone())),
         Subject::Authority | Subject::Unread => None,
     });
@@ -148,7 +149,7 @@ fn record_to(record: Record) -> v1::AuditRecord {
     }
 }
 
-fn open_to(OpenLogEntry { number, at, what: access, times }: OpenLogEntry) -> v1::AuditRecord {
+fn open_to(OpenLogEntry { number, at, details: access, times }: OpenLogEntry) -> v1::AuditRecord {
     let service = access.service.map(|service| object(service.to_string()));
     as_open(v1::AuditRecord {
         number,
@@ -180,7 +181,8 @@ pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
     let v1::AuditRecord { number, at, uid, pid, objects, outcome, times, open, .. } = record;
     let objects = objects.into_iter().take(1).map(|target| object(target.id)).collect();
     let open = open.unwrap_or_default();
-    let open = Some(v1::AuditOpen { service: open.service.map(|service| object(service.id)), ..open });
+    let open =
+        Some(v1::AuditOpen { service: open.service.map(|service| object(service.id)), ..open });
     let call = "open".to_owned();
     v1::AuditRecord {
         number,

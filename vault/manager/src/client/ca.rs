@@ -52,7 +52,7 @@ pub async fn issue(
         csr: csr.into_bytes(),
         token: token.to_owned(),
         availability: availability.into(),
-        coffer_level: Level::known().0,
+        coffer_level: Level::max_supported().0,
     };
     let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
     let request = swarmkit::NodeCertificateStatusRequest { node_id: node_id.clone() };

@@ -76,7 +76,6 @@ async fn request_certificate(
         let issued = ca::issue(channel, csr.request.clone(), "", Availability::Active).await;
         issued.map_err(|status| CertifyError::Refused(status.message().to_owned()))
     };
-    let issued =
-        timeout(2 * WORKER_CALL_MAX, call).await.map_err(|_| CertifyError::Timeout)??;
+    let issued = timeout(2 * WORKER_CALL_MAX, call).await.map_err(|_| CertifyError::Timeout)??;
     Ok(issued.certificate)
 }

@@ -84,7 +84,8 @@ pub async fn admit(
     description: &ManagerDescription,
     peer_key: KeyPin,
 ) -> Result<Admitted, Status> {
-    let ManagerDescription { addr, hostname, engine_version, level, machine: _ } = description.clone();
+    let ManagerDescription { addr, hostname, engine_version, level, machine: _ } =
+        description.clone();
     let level = level.0;
     let peer_key = peer_key.0.to_vec();
     let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
@@ -241,7 +242,7 @@ pub struct Report {
     /// The latest version of the autolock setting that the manager has applied to its disk.
     pub lock_version: u32,
     pub has_unlock_command: bool,
-    pub has_unlock_trouble: bool,
+    pub has_unlock_problem: bool,
     pub api: Option<v1::ApiListener>,
     pub has_conflict: bool,
     pub digests: Vec<StateDigest>,
@@ -283,7 +284,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         warnings: warnings.collect(),
         lock_version: response.lock_version,
         has_unlock_command: response.has_unlock_command,
-        has_unlock_trouble: response.has_unlock_trouble,
+        has_unlock_problem: response.has_unlock_problem,
         api: response.api,
         has_conflict: response.has_conflict,
         digests: digests.collect(),

@@ -1,6 +1,6 @@
 //! Conversions for durations, line counts and ports in the node protocol.
 
-use coffer_core::service::{Port, Protocol, Word};
+use coffer_core::service::{Keyword, Port, Protocol};
 use coffer_proto::swarmkit;
 
 /// Converts a protocol duration to nanoseconds.

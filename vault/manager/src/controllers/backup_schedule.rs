@@ -59,7 +59,7 @@ pub enum ScheduledBackupError {
 /// The controller that assigns and writes scheduled backups.
 #[derive(Default)]
 pub struct BackupSchedule {
-    done: Option<PendingBackup>,
+    last_started: Option<PendingBackup>,
 }
 
 impl Controller for BackupSchedule {
@@ -83,10 +83,11 @@ impl Controller for BackupSchedule {
         let local_id = manager.node_id();
         if let Some(cluster) = view.state.cluster()
             && let Some(schedule) = &cluster.backups.schedule
-            && let Some(pending) = cluster.backups.pending.filter(|pending| pending.node == local_id)
-            && self.done != Some(pending)
+            && let Some(pending) =
+                cluster.backups.pending.filter(|pending| pending.node == local_id)
+            && self.last_started != Some(pending)
         {
-            self.done = Some(pending);
+            self.last_started = Some(pending);
             back_up_and_report(manager, pending, schedule).await?;
         }
         Ok(Next::Within(POLL_INTERVAL))
@@ -303,7 +304,9 @@ fn prune(dir: &Path, cluster: ClusterId, keep: u32, newest: Timestamp) {
     let length = name_of(cluster, Timestamp::default(), 0).len();
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut backups: Vec<_> = names
-        .filter(|name| name.len() == length && name.starts_with(&prefix) && name.ends_with(NAME_END))
+        .filter(|name| {
+            name.len() == length && name.starts_with(&prefix) && name.ends_with(NAME_END)
+        })
         .collect();
     let latest_name = name_of(cluster, newest.plus(1_000_000_000), 0);
     backups.sort_by_key(|name| (*name < latest_name, name.clone()));
@@ -335,18 +338,23 @@ mod tests {
 
     #[test]
     fn pruning_removes_only_this_clusters_oldest_backups() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let cluster_id = ClusterId::from_entropy([1; 17]);
         let other = ClusterId::from_entropy([2; 17]);
         let name = |cluster, n| name_of(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
         let mut expected: Vec<_> = [3, 4].map(|n| name(cluster_id, n)).into();
-        expected.extend([name(other, 1), "mine.age".into(), format!("{}note.age", name_start(cluster_id))]);
+        expected.extend([
+            name(other, 1),
+            "mine.age".into(),
+            format!("{}note.age", name_start(cluster_id)),
+        ]);
         for name in expected.iter().cloned().chain([1, 2, 999].map(|n| name(cluster_id, n))) {
             fs::write(dir.path().join(name), b"x").unwrap();
         }
         prune(dir.path(), cluster_id, 2, Timestamp::from_secs(4));
         let remaining = fs::read_dir(dir.path()).unwrap().flatten();
-        let mut remaining: Vec<_> = remaining.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        let mut remaining: Vec<_> =
+            remaining.map(|entry| entry.file_name().into_string().unwrap()).collect();
         remaining.sort();
         expected.sort();
         assert_eq!(remaining, expected);
@@ -354,7 +362,7 @@ mod tests {
 
     #[test]
     fn corrupted_backup_fails_verification() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("draft");
         let contents = [AGE, b"-> X25519 a\nb", STANZA, b"c\nd\n--- mac\nsealed"].concat();
         let digest = ring::digest::digest(&SHA256, &contents);
@@ -373,7 +381,7 @@ mod tests {
 
     #[test]
     fn world_writable_or_full_directory_is_rejected() {
-        let temp_dir = coffer_testkit::folder();
+        let temp_dir = coffer_testkit::temp_dir();
         let dir = temp_dir.path().join("backups");
         prepare(&dir, 0).unwrap();
         let message = prepare(&dir, u64::MAX).unwrap_err().to_string();

@@ -15,12 +15,12 @@ use crate::manager::own_certificate::{RenewError, in_use, renew};
 /// The controller that renews this manager's certificate.
 pub struct CertificateRenewal {
     /// Random jitter, so that managers created together do not all renew at once.
-    draw: u32,
+    jitter: u32,
 }
 
 impl Default for CertificateRenewal {
     fn default() -> Self {
-        Self { draw: u32::from_le_bytes(entropy::random()) }
+        Self { jitter: u32::from_le_bytes(entropy::random()) }
     }
 }
 
@@ -38,7 +38,7 @@ impl Controller for CertificateRenewal {
         _view: &View,
         _is_leader: bool,
     ) -> Result<Next, RenewError> {
-        renew_if_due(manager, self.draw).await.map(Next::After)
+        renew_if_due(manager, self.jitter).await.map(Next::After)
     }
 
     fn log_failure(error: &str) {

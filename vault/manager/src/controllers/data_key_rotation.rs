@@ -66,7 +66,7 @@ impl Controller for DataKeyRotation {
     type Error = RotationError;
 
     fn watched(&self, state: &State) -> Self::Watched {
-        ([state.wanted_epoch(), state.epoch(), state.oldest_epoch()], state.pending_actions())
+        ([state.requested_epoch(), state.epoch(), state.oldest_epoch()], state.pending_actions())
     }
 
     async fn step(
@@ -89,7 +89,7 @@ impl Controller for DataKeyRotation {
 #[derive(Default)]
 struct LeaderProgress {
     /// The reason why this leader generated a key, and that key's epoch and digest.
-    made: Option<(KeyReason, (Epoch, KeyDigest))>,
+    generated: Option<(KeyReason, (Epoch, KeyDigest))>,
     /// The index of the pending action that requested a new key, and when this leader first saw
     /// that its own disk was locked.
     locked: Option<(u64, Instant)>,
@@ -111,7 +111,9 @@ async fn follow(
     let key_in_use = state.key_in_use();
     // Fetch a missing key only if an up-to-date view still uses it. While a manager replays its
     // log, it passes through old epochs whose keys the leader has already destroyed.
-    if !manager.keys().ring().has(key_in_use) && manager.read().await?.state.key_in_use() == key_in_use {
+    if !manager.keys().ring().has(key_in_use)
+        && manager.read().await?.state.key_in_use() == key_in_use
+    {
         ring::fetch(manager, key_in_use).await?;
     }
     if manager.keys().ring().epochs().any(|epoch| epoch < state.oldest_epoch()) {
@@ -128,8 +130,8 @@ async fn follow(
         return Ok(());
     }
     let due = state.pending_actions().due_keys(progress.has_locked(manager, state));
-    if !due.is_empty() || state.wanted_epoch() > state.epoch() {
-        begin(manager, state.epoch(), (state.wanted_epoch(), due), progress).await?;
+    if !due.is_empty() || state.requested_epoch() > state.epoch() {
+        begin(manager, state.epoch(), (state.requested_epoch(), due), progress).await?;
     } else if state.epoch() != state.oldest_epoch() {
         reseal(manager).await?;
     }
@@ -159,7 +161,7 @@ async fn begin(
     let is_usable = |(epoch, digest): (Epoch, KeyDigest)| {
         epoch > in_use && manager.keys().ring().has((epoch, Some(digest)))
     };
-    let (epoch, digest) = match &progress.made {
+    let (epoch, digest) = match &progress.generated {
         Some((previous, key)) if *previous == reason && is_usable(*key) => *key,
         _ => {
             let key = manager.keys().add_epoch(in_use, !manager.consensus().is_alone())?;
@@ -168,7 +170,7 @@ async fn begin(
         }
     };
     let fulfils = reason.1.clone();
-    progress.made = Some((reason, (epoch, digest)));
+    progress.generated = Some((reason, (epoch, digest)));
     // Replication sends the new key before this log entry, so a majority of managers has the key
     // once the entry commits.
     manager
@@ -205,7 +207,9 @@ fn next_batch(
     let Some(cluster) = state.cluster() else { return Ok(Vec::new()) };
     let key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
     let mut batch = Batch { ring, newest: key, values: Vec::new(), bytes: 0 };
-    for (location, context, sealed) in state.own_sealed().filter(|(.., sealed)| sealed.epoch < newest) {
+    for (location, context, sealed) in
+        state.internal_sealed().filter(|(.., sealed)| sealed.epoch < newest)
+    {
         if batch.bytes >= RESEAL_BATCH_BYTES {
             return Ok(batch.values);
         }
@@ -213,7 +217,8 @@ fn next_batch(
     }
     for class in [Class::Secret, Class::Config] {
         let objects = state.with_deleted(class);
-        let versions = objects.flat_map(|object| object.versions.iter().map(move |version| (object.id, version)));
+        let versions = objects
+            .flat_map(|object| object.versions.iter().map(move |version| (object.id, version)));
         for (object, version) in versions.filter(|(_, version)| version.sealed.epoch < newest) {
             if batch.bytes >= RESEAL_BATCH_BYTES {
                 return Ok(batch.values);
@@ -249,7 +254,7 @@ impl Batch<'_> {
             open(key, context, old).map_err(|source| RotationError::Value { epoch, source })?;
         let sealed = seal(self.newest, context, entropy::random(), &value);
         self.bytes += sealed.text.len();
-        self.values.push(Resealed { what: location, sealed });
+        self.values.push(Resealed { location, sealed });
         Ok(())
     }
 }

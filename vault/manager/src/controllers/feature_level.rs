@@ -60,14 +60,14 @@ mod tests {
     // Covers cases 40, 49 in docs/attacks.md.
     #[tokio::test]
     async fn outdated_daemon_refuses_to_start_and_names_required_version() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let manager = testing::manager(&dir).await;
         let index = manager.read().await.unwrap().state.index();
         raise(&manager, &[Level::FIRST], "0.1.0").await.unwrap();
         let view = manager.read().await.unwrap();
         assert_eq!((view.state.level(), view.state.index()), (Level::FIRST, index));
         // Raise the level beyond what this build supports, as a newer daemon would.
-        let next = Level(Level::known().0 + 1);
+        let next = Level(Level::max_supported().0 + 1);
         raise(&manager, &[Level(next.0 + 1), next], "0.9.0").await.unwrap();
         assert_eq!(manager.read().await.unwrap().state.level(), next);
         manager.consensus().stop().await;

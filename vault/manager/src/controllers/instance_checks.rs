@@ -24,14 +24,14 @@ const TICK: Duration = Duration::from_millis(250);
 const RESPONSE_BYTES_MAX: u64 = 32 << 10;
 
 pub struct InstanceChecks {
-    own_ports: Vec<u16>,
+    local_ports: Vec<u16>,
     probes: JoinSet<(DueProbe, Health)>,
 }
 
 impl InstanceChecks {
     /// Creates a controller that avoids the given ports as well as the cluster's.
     pub fn avoiding(local_ports: Vec<u16>) -> Self {
-        Self { own_ports: local_ports, probes: JoinSet::new() }
+        Self { local_ports, probes: JoinSet::new() }
     }
 }
 
@@ -55,7 +55,7 @@ impl Controller for InstanceChecks {
         if !is_leader || self.watched(&view.state) {
             return Ok(Next::Change);
         }
-        let ports = view.state.reserved_ports(&self.own_ports);
+        let ports = view.state.reserved_ports(&self.local_ports);
         let now = manager.now();
         let report = manager.with_check_timers(|timers, now_ms| {
             // An older view might lack an instance whose timer was just updated, and discard it.

@@ -42,7 +42,10 @@ pub async fn announce(
             }
         };
         let Some(node) = record else { return };
-        if !advertised.is_empty() && advertised != node.addr && !is_reachable(&manager, &advertised).await {
+        if !advertised.is_empty()
+            && advertised != node.addr
+            && !is_reachable(&manager, &advertised).await
+        {
             if !std::mem::replace(&mut has_warned, true) {
                 warn_of_wrong_address(&manager, &advertised);
             }

@@ -51,7 +51,9 @@ impl Controller for PeerKeyRotation {
         let seat = own_seat(manager, &manager.read().await?.state);
         let Some(change) = advance(manager, seat).await? else { return Ok(Next::Change) };
         let membership = manager.membership();
-        manager.act(Action::Node(NodeAction::ChangeSeat(membership.node, membership.raft_id, change))).await?;
+        manager
+            .act(Action::Node(NodeAction::ChangeSeat(membership.node, membership.raft_id, change)))
+            .await?;
         Ok(Next::Change)
     }
 }

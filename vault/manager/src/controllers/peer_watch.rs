@@ -34,8 +34,10 @@ async fn call_silent_learners(manager: &Manager) -> Infallible {
     loop {
         sleep(PROBE_EVERY).await;
         let raft_status = manager.consensus().raft_status();
-        let learners = raft_status.members.iter().filter(|member| raft_status.is_leader && !member.is_voter);
-        let silent = learners.filter(|member| member.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
+        let learners =
+            raft_status.members.iter().filter(|member| raft_status.is_leader && !member.is_voter);
+        let silent =
+            learners.filter(|member| member.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
         let addresses = silent.filter_map(|member| manager.dialer().address_of(&member.node_id));
         manager.probe_all(addresses.collect::<Vec<_>>(), PROBE_TIMEOUT).await;
     }
@@ -99,9 +101,11 @@ fn demotion(manager: &Manager) -> Option<Demotion> {
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
     let local_id = manager.membership().raft_id;
     let members = manager.consensus().raft_status().members;
-    let keeps_vote =
-        members.iter().any(|member| member.raft_id == local_id && member.is_voter && !member.is_losing_vote);
-    let other_voters = members.iter().filter(|member| member.raft_id != local_id && member.is_voter).count();
+    let keeps_vote = members
+        .iter()
+        .any(|member| member.raft_id == local_id && member.is_voter && !member.is_losing_vote);
+    let other_voters =
+        members.iter().filter(|member| member.raft_id != local_id && member.is_voter).count();
     is_removal_certain(
         &manager.credible(replies.to_vec()),
         !keeps_vote || demotion(manager).is_some(),
@@ -121,7 +125,7 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
         Some(Exclusion::OldKey(addr)) => Some(format!(
             "this manager's disk is an old copy and it has to rejoin, according to {addr}: see coffer status"
         )),
-        None if replies.is_empty() && !manager.peers().is_empty() => Some(no_answer(
+        None if replies.is_empty() && !manager.peers().is_empty() => Some(unreachable_warning(
             manager.consensus().raft_status().is_voter(manager.membership().raft_id),
         )),
         None => None,
@@ -130,7 +134,7 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
 
 /// Builds the warning that no peer is reachable. The advice to leave the cluster is only given to a
 /// non-voter, because a voter may be needed to restore a majority.
-fn no_answer(is_voter: bool) -> String {
+fn unreachable_warning(is_voter: bool) -> String {
     let mut text = "no other manager is reachable. Start them. If their addresses have changed, restart this manager with --manager-addr IP:PORT, using one of the new addresses".to_owned();
     if !is_voter {
         text.push_str(". If all of them were replaced and the cluster is healthy without this node, run 'coffer cluster leave --force' here and join again");

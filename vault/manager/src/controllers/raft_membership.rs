@@ -70,7 +70,7 @@ impl Controller for RaftMembership {
             return Ok(Next::Now);
         }
         let is_pending = |record: &RecordedManager| {
-            members.role_obstacle(record).is_some() || record.seat.next_key.is_some()
+            members.role_blocker(record).is_some() || record.seat.next_key.is_some()
         };
         let is_busy = members.records.iter().any(is_pending);
         Ok(Next::Within(if is_busy { CHECK_SOON } else { CHECK_EVERY }))
@@ -88,7 +88,8 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
         return Ok(false);
     }
     let take = |membership_view, step| async move { take(manager, &membership_view, step).await };
-    try_steps(membership_view(&raft_status, &view.state), || consensus.heartbeat_round(), take).await
+    try_steps(membership_view(&raft_status, &view.state), || consensus.heartbeat_round(), take)
+        .await
 }
 
 /// Tries the possible membership changes in order until one succeeds.
@@ -169,7 +170,8 @@ async fn take(
         }
         MembershipStep::ChangeSeat(id, raft_id, change) => {
             let mut members = membership_view.members.iter();
-            let is_silent = members.any(|member| member.raft_id == raft_id && !member.is_responsive);
+            let is_silent =
+                members.any(|member| member.raft_id == raft_id && !member.is_responsive);
             if change == SeatChange::StartDemotion && is_silent {
                 // Mark the unresponsive manager as down now. It gets no more heartbeats once the
                 // demotion starts, and `node rm` needs to know that it is down.
@@ -188,7 +190,8 @@ impl RaftMembership {
     async fn report(&mut self, manager: &Manager, state: &State, raft_status: &RaftStatus) {
         let learners = raft_status.members.iter().filter(|member| !member.is_voter);
         let first_seen = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
-        self.learners = learners.map(|member| (member.raft_id, first_seen(member.raft_id))).collect();
+        self.learners =
+            learners.map(|member| (member.raft_id, first_seen(member.raft_id))).collect();
         let changed = state.managers().filter_map(|node| {
             let status = self.status(node, manager, raft_status)?;
             (status != node.status).then_some((node.id, status))
@@ -204,10 +207,16 @@ impl RaftMembership {
         }
     }
 
-    fn status(&self, node: &Node, manager: &Manager, raft_status: &RaftStatus) -> Option<NodeStatus> {
+    fn status(
+        &self,
+        node: &Node,
+        manager: &Manager,
+        raft_status: &RaftStatus,
+    ) -> Option<NodeStatus> {
         let member = raft_status.of_node(node.id.as_str())?;
         let first_seen = self.learners.get(&member.raft_id);
-        if member.matched.is_none() && first_seen.is_some_and(|time| time.elapsed() < FIRST_RESPONSE_TIMEOUT)
+        if member.matched.is_none()
+            && first_seen.is_some_and(|time| time.elapsed() < FIRST_RESPONSE_TIMEOUT)
         {
             return None;
         }
@@ -265,7 +274,8 @@ mod tests {
         victim: u64,
         is_dead: bool,
     ) -> Vec<MembershipStep> {
-        let ids: BTreeSet<_> = membership_view.members.iter().map(|member| member.raft_id).collect();
+        let ids: BTreeSet<_> =
+            membership_view.members.iter().map(|member| member.raft_id).collect();
         let is_dead = Cell::new(is_dead);
         let steps = RefCell::new(Vec::new());
         let is_alive = |id: &u64| *id != victim || !is_dead.get();

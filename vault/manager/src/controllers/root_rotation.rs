@@ -90,7 +90,7 @@ fn is_up_to_date(manager: &Manager, state: &State) -> bool {
     let is_done = |instructions: TrustInstructions| {
         let is_trusted =
             instructions.ack.is_none() && instructions.bundle == *manager.tls().roots();
-        is_trusted && !instructions.is_to_renew && !has_lost_certificate(manager, state)
+        is_trusted && !instructions.should_renew && !has_lost_certificate(manager, state)
     };
     !is_rotating && instructions.is_none_or(is_done)
 }
@@ -120,7 +120,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
     if let Some(ack) = instructions.ack {
         step(manager, RotationStep::Acknowledge(id, ack)).await?;
     }
-    if instructions.is_to_renew || has_lost_certificate(manager, state) {
+    if instructions.should_renew || has_lost_certificate(manager, state) {
         own_certificate::renew(manager).await?;
         tracing::info!("this manager has a new certificate, as requested");
     }

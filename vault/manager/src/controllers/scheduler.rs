@@ -18,7 +18,7 @@ use crate::manager::{CallError, Manager};
 #[derive(Default)]
 pub struct Scheduler {
     /// Whether a change to a secret or config can, on its own, require task changes.
-    is_about_values: bool,
+    watches_values: bool,
 }
 
 impl Controller for Scheduler {
@@ -29,7 +29,7 @@ impl Controller for Scheduler {
     type Error = CallError;
 
     fn watched(&self, state: &State) -> (u64, u64) {
-        (state.workload_index(), if self.is_about_values { state.delivery_index() } else { 0 })
+        (state.workload_index(), if self.watches_values { state.delivery_index() } else { 0 })
     }
 
     async fn step(
@@ -58,7 +58,7 @@ impl Controller for Scheduler {
             pause.take().await;
             return Ok(Next::Now);
         }
-        self.is_about_values = watches_values;
+        self.watches_values = watches_values;
         pause.take().await;
         Ok(plan.wake_at.map_or(Next::Change, |wake_at| Next::Within(clock::between(now, wake_at))))
     }

@@ -115,14 +115,14 @@ pub async fn fetch(
 /// The controller that periodically refreshes plugin-backed secrets on the leader.
 pub struct SecretDrivers {
     /// The directory that contains the plugin sockets.
-    folder: PathBuf,
+    dir: PathBuf,
     /// The last time that each secret was fetched since this manager became the leader.
-    asked: BTreeMap<ObjectId, Instant>,
+    fetched_at: BTreeMap<ObjectId, Instant>,
 }
 
 impl SecretDrivers {
     pub fn at(dir: PathBuf) -> Self {
-        Self { folder: dir, asked: BTreeMap::new() }
+        Self { dir, fetched_at: BTreeMap::new() }
     }
 }
 
@@ -145,18 +145,18 @@ impl Controller for SecretDrivers {
         let drivers = view.state.drivers();
         let drivers = drivers.filter(|(_, driver)| driver.refresh_secs > 0);
         let due: Vec<_> = drivers.map(|(id, driver)| (id, Arc::clone(driver))).collect();
-        self.asked.retain(|id, _| due.iter().any(|(due_id, _)| due_id == id));
+        self.fetched_at.retain(|id, _| due.iter().any(|(due_id, _)| due_id == id));
         if !is_leader {
-            self.asked.clear();
+            self.fetched_at.clear();
         }
         let mut last_error = None;
         for (id, driver) in due.iter().filter(|_| is_leader) {
-            let fetched_at = self.asked.entry(*id).or_insert_with(Instant::now);
+            let fetched_at = self.fetched_at.entry(*id).or_insert_with(Instant::now);
             if fetched_at.elapsed() < Duration::from_secs(driver.refresh_secs.into()) {
                 continue;
             }
             *fetched_at = Instant::now();
-            if let Err(error) = refresh(manager, &self.folder, *id, driver).await {
+            if let Err(error) = refresh(manager, &self.dir, *id, driver).await {
                 let text = chain(&error);
                 tracing::warn!(secret = %id, error = text, "cannot refresh a secret from its driver; keeping the current value");
                 last_error = Some(error);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::secret::Versioned;
+use coffer_core::secret::Secret;
 use coffer_core::secret::rotation::{RotationAction, RoundStep};
 use coffer_core::state::command::{Action, SecretAction};
 use coffer_core::state::{DueStep, State};
@@ -61,7 +61,7 @@ impl Controller for SecretRotation {
 }
 
 /// Returns the steps for one pass. Rounds in progress come before new ones, and older before newer.
-fn due_steps(state: &State, now: Timestamp) -> Vec<(Arc<Versioned>, DueStep)> {
+fn due_steps(state: &State, now: Timestamp) -> Vec<(Arc<Secret>, DueStep)> {
     let mut by_author = BTreeMap::<_, Vec<_>>::new();
     for secret in state.scheduled() {
         if let Some((rotation, step)) = secret.rotation().zip(state.due_step(secret, now)) {
@@ -77,12 +77,7 @@ fn due_steps(state: &State, now: Timestamp) -> Vec<(Arc<Versioned>, DueStep)> {
     due.collect()
 }
 
-fn action_for(
-    manager: &Manager,
-    state: &State,
-    secret: &Versioned,
-    step: &DueStep,
-) -> RotationAction {
+fn action_for(manager: &Manager, state: &State, secret: &Secret, step: &DueStep) -> RotationAction {
     let Some(rotation) = secret.rotation().filter(|_| *step == DueStep::Create) else {
         return RotationAction::Advance(secret.id);
     };

@@ -32,12 +32,12 @@ const VALUE_BYTES_MIN: usize = 256;
 #[derive(Default)]
 pub struct StoredCertificates {
     /// The log index up to which changes have been scanned.
-    seen: u64,
+    scanned_index: u64,
     /// The objects that are waiting to be inspected.
     due: Vec<(Class, ObjectId)>,
     /// The objects that could not be decrypted, possibly because this manager does not have their
     /// key yet.
-    closed: Vec<(Class, ObjectId)>,
+    undecrypted: Vec<(Class, ObjectId)>,
 }
 
 impl Controller for StoredCertificates {
@@ -71,8 +71,8 @@ impl Controller for StoredCertificates {
 
 impl StoredCertificates {
     fn find_changed(&mut self, state: &State) {
-        self.due = std::mem::take(&mut self.closed);
-        let last_index = std::mem::replace(&mut self.seen, state.index());
+        self.due = std::mem::take(&mut self.undecrypted);
+        let last_index = std::mem::replace(&mut self.scanned_index, state.index());
         for class in [Class::Secret, Class::Config] {
             let objects = state.of_class(class).iter();
             let changed = objects.filter(|object| object.meta.version_index > last_index);
@@ -92,10 +92,11 @@ impl StoredCertificates {
         };
         match manager.open_version(class, id, version) {
             Ok(value) => {
-                let certificate = Validity::of_first(value.expose()).map(|validity| (version.number, validity));
+                let certificate =
+                    Validity::of_first(value.expose()).map(|validity| (version.number, validity));
                 manager.meters().stored_certificates.note(class, id, certificate);
             }
-            Err(_) => self.closed.push((class, id)),
+            Err(_) => self.undecrypted.push((class, id)),
         }
         version.sealed.value_len().max(VALUE_COST_BYTES)
     }

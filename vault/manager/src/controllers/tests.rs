@@ -39,7 +39,7 @@ impl Controller for Failing {
 
 #[tokio::test]
 async fn controller_retries_until_success_and_stops_with_consensus() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let space = Space::watch(dir.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let limits = Limits {

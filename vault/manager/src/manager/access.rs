@@ -10,7 +10,7 @@ use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::kv::ValueTooLarge;
 use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_core::secret::{Class, VersionRef, Versioned};
+use coffer_core::secret::{Class, Secret, VersionRef};
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_core::time::Timestamp;
 use coffer_memory::Guarded;
@@ -42,7 +42,7 @@ pub enum AccessError {
 
 /// A decrypted version of a secret, as returned to a caller.
 pub struct ReadValue {
-    pub secret: Arc<Versioned>,
+    pub secret: Arc<Secret>,
     pub number: u32,
     pub value: Guarded,
 }
@@ -128,7 +128,8 @@ impl Manager {
         let view = self.read().await?;
         let change = PolicyChange::Login { session, by: fingerprint, code };
         let policy = view.state.policy();
-        let identity = policy.identity_for_ssh_key(fingerprint, code, self.now()).map_err(Refusal::from)?;
+        let identity =
+            policy.identity_for_ssh_key(fingerprint, code, self.now()).map_err(Refusal::from)?;
         self.count(RateLimitKind::Logins, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, change).await
     }
@@ -154,7 +155,8 @@ impl Manager {
     ) -> Vec<(RateLimitKind, u64)> {
         let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
         let is_program = rights.session().is_some_and(|session| is_program(&session.key));
-        let kinds = [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
+        let kinds =
+            [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
         let remaining =
             |key| kinds.map(|kind| (kind, self.rate_limits.left(kind, key, self.now().secs())));
         limit_key(context, rights).into_iter().flat_map(remaining).collect()
@@ -191,13 +193,10 @@ impl Manager {
         let seal_context = Cluster::seal_context(cluster, Kind::ApiRootKey);
         for _ in 0..SEAL_ATTEMPTS {
             let in_use = self.consensus.view().state.key_in_use();
-            let key = seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &value);
+            let key =
+                seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &value);
             let action = Action::Cluster(ClusterAction::SetApiRoot(
-                ApiRoot {
-                    certificate: certificate.clone(),
-                    key,
-                    is_known_to_former_manager: false,
-                },
+                ApiRoot { certificate: certificate.clone(), key, is_exposed: false },
                 replaces,
             ));
             match self.act_for(context.clone(), action).await {
@@ -217,7 +216,7 @@ impl Manager {
     ) -> Result<(KeyDocument, Vec<u8>), AccessError> {
         let random = entropy::source();
         let root_key =
-            SigningKey::parse(self.open_own(cluster, Kind::ApiRootKey)?.expose(), &random)?;
+            SigningKey::parse(self.open_internal(cluster, Kind::ApiRootKey)?.expose(), &random)?;
         let document = KeyDocument::generate(&random)?;
         let public = SigningKey::parse(document.expose(), &random)?.public_key();
         Ok((

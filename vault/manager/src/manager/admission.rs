@@ -183,7 +183,8 @@ pub(super) async fn issue_externally(
     let cluster_id = cluster.id.as_str();
     let node = node.as_str();
     let identity = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
-    let certificate = external_ca::sign(&cluster.signer(), tls, &identity, request, public_key).await?;
+    let certificate =
+        external_ca::sign(&cluster.signer(), tls, &identity, request, public_key).await?;
     Ok(issued(cluster, certificate, role, public_key)?)
 }
 
@@ -303,7 +304,7 @@ impl Manager {
         if !node.accepts_key(proven_key) {
             return Err(CallError::from(Refusal::KeyRetired { id }).into());
         }
-        if !self.renewals.lock().may(id, self.now().secs()) {
+        if !self.renewals.lock().is_allowed(id, self.now().secs()) {
             return Err(AdmitError::TooOften);
         }
         let pin = KeyPin(*public_key.digest().bytes());
@@ -382,8 +383,8 @@ impl Manager {
         text: &str,
     ) -> Result<JoinGrant, AdmitError> {
         let token = JoinToken::parse(text.trim()).map_err(|_| AdmitError::Token)?;
-        let worker = self.open_own(cluster, Kind::WorkerToken)?;
-        let manager = self.open_own(cluster, Kind::ManagerToken)?;
+        let worker = self.open_internal(cluster, Kind::WorkerToken)?;
+        let manager = self.open_internal(cluster, Kind::ManagerToken)?;
         let is_worker = token.secret.equals(worker.expose());
         let is_manager = token.secret.equals(manager.expose());
         let digest = TokenDigest(token.secret.digest(cluster.id.as_str()));

@@ -11,7 +11,7 @@ use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_os::{entropy, fail_stop, simulation};
-use coffer_storage::folder::Folder;
+use coffer_storage::dir::Dir;
 use coffer_storage::log::{LogKey, LogLocation, MarkFile};
 
 use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_ATTEMPTS};
@@ -30,15 +30,14 @@ pub enum PublishError {
 /// Opens the audit log in the cluster directory. It uses the Raft log's key with a different
 /// context.
 pub fn open(
-    cluster: &Arc<dyn Folder>,
+    cluster: &Arc<dyn Dir>,
     log_key: &LogKey,
     settings: Settings,
 ) -> Result<Audit, ManagerError> {
-    let dir =
-        cluster.folder(AUDIT).map_err(|source| ManagerError::Io { file: AUDIT, source })?;
+    let dir = cluster.subdir(AUDIT).map_err(|source| ManagerError::Io { file: AUDIT, source })?;
     let location = LogLocation {
-        folder: dir,
-        mark: MarkFile { folder: Arc::clone(cluster), name: AUDIT_MARK.to_owned() },
+        dir,
+        mark: MarkFile { dir: Arc::clone(cluster), name: AUDIT_MARK.to_owned() },
     };
     let key = LogKey { context: [&log_key.context, AUDIT.as_bytes()].concat(), ..log_key.clone() };
     Audit::open(location, &key, settings, |fault| fail_stop::after_disk_fault(fault))
@@ -129,13 +128,14 @@ impl Manager {
             if let Some(cluster) =
                 view.state.cluster().filter(|cluster| cluster.audit.key.is_some())
             {
-                return Ok(self.open_own(cluster, Kind::AuditKey)?);
+                return Ok(self.open_internal(cluster, Kind::AuditKey)?);
             }
             let mut seed = vec![0; 32];
             entropy::fill(&mut seed);
             let seed = Plaintext::new(seed);
             let in_use = view.state.key_in_use();
-            let sealed = seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &seed);
+            let sealed =
+                seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &seed);
             match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
                 Err(error) => return Err(error.into()),
@@ -157,7 +157,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn heads_are_published_only_when_they_change() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let space = Space::watch(dir.path().to_owned()).unwrap();
         let audit = Settings::default();
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
@@ -183,7 +183,7 @@ mod tests {
         let first = publish().await;
         assert_eq!(publish().await, first);
         let record = Record::new(manager.now(), Actor { call: 21, ..Actor::CLUSTER }, None);
-        manager.audit().called(RecordedCall { record, key: None });
+        manager.audit().record_call(RecordedCall { record, key: None });
         assert_eq!([publish().await, publish().await], [first + 1; 2]);
         manager.consensus().stop().await;
     }

@@ -137,7 +137,7 @@ impl Manager {
 
     /// Decrypts the active unlock key. Returns `None` if autolock is off.
     pub fn lock_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
-        let decrypt = |version| parse_key(&self.open_own(cluster, Kind::UnlockKey)?, version);
+        let decrypt = |version| parse_key(&self.open_internal(cluster, Kind::UnlockKey)?, version);
         cluster.active_lock_version().map(decrypt).transpose()
     }
 
@@ -159,11 +159,12 @@ impl Manager {
         for (id, peer_report) in self.wait_for_others(version, deadline).await {
             if !has_reached(&peer_report, version) {
                 unconfirmed.push(hostname(id));
-            } else if matches!(peer_report, PeerReport::Report(report) if report.has_unlock_trouble) {
+            } else if matches!(peer_report, PeerReport::Report(report) if report.has_unlock_problem)
+            {
                 unenrolled.push(hostname(id));
             }
         }
-        if self.locking.enrollment.trouble().is_some() {
+        if self.locking.enrollment.problem().is_some() {
             unenrolled.push(hostname(self.node_id().to_string()));
         }
         Ok(LockProgress { unconfirmed, unenrolled })
@@ -173,8 +174,9 @@ impl Manager {
     async fn wait_for_others(&self, version: u32, deadline: Instant) -> PeerReports {
         let mut last_response = Instant::now();
         loop {
-            let reports = reports::ask_all(self).await;
-            let lagging: Vec<_> = reports.values().filter(|report| !has_reached(report, version)).collect();
+            let reports = reports::fetch_all(self).await;
+            let lagging: Vec<_> =
+                reports.values().filter(|report| !has_reached(report, version)).collect();
             if lagging.iter().any(|peer_report| matches!(peer_report, PeerReport::Report(_))) {
                 last_response = Instant::now();
             }

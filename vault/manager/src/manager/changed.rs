@@ -25,7 +25,9 @@ impl Changed {
         match outcome {
             Outcome::Done => {}
             Outcome::Created(objects) => changed.objects = objects,
-            Outcome::Rotated(versions) => (changed.objects, changed.numbers) = versions.into_iter().unzip(),
+            Outcome::Rotated(versions) => {
+                (changed.objects, changed.numbers) = versions.into_iter().unzip()
+            }
             Outcome::RolledBack(steps) => changed.rolled_back = steps,
             Outcome::Refused(refusal) => return Err(refusal.into()),
         }

@@ -25,10 +25,10 @@ pub struct Clients(Mutex<ClientsState>);
 
 #[derive(Default)]
 struct ClientsState {
-    own: VecDeque<KeyDigest>,
-    others: VecDeque<KeyDigest>,
+    local_keys: VecDeque<KeyDigest>,
+    peer_keys: VecDeque<KeyDigest>,
     without_purpose: VecDeque<(Holder, Instant)>,
-    trouble: Option<String>,
+    problem: Option<String>,
     status: PortStatus,
     custom_issuer: Option<String>,
 }
@@ -93,7 +93,7 @@ impl ApiPort {
 }
 
 /// Moves or adds an item to the back of the queue, evicting the oldest if the queue is full.
-fn keep<T>(queue: &mut VecDeque<T>, newest: T, max: usize, is_same: impl Fn(&T) -> bool) {
+fn push_bounded<T>(queue: &mut VecDeque<T>, newest: T, max: usize, is_same: impl Fn(&T) -> bool) {
     queue.retain(|existing| !is_same(existing));
     queue.push_back(newest);
     if queue.len() > max {
@@ -128,12 +128,14 @@ impl Clients {
 
     /// Records this manager's new server key.
     pub fn record_own_key(&self, key: KeyDigest) {
-        keep(&mut self.0.lock().own, key, SERVER_KEYS_MAX, |existing| *existing == key);
+        push_bounded(&mut self.0.lock().local_keys, key, SERVER_KEYS_MAX, |existing| {
+            *existing == key
+        });
     }
 
     /// Returns this manager's current and past server keys, which are sent to the other managers.
     pub fn served_keys(&self) -> Vec<Vec<u8>> {
-        self.0.lock().own.iter().map(|key| key.bytes().to_vec()).collect()
+        self.0.lock().local_keys.iter().map(|key| key.bytes().to_vec()).collect()
     }
 
     /// Records the server keys reported by another manager.
@@ -142,7 +144,9 @@ impl Clients {
         for key in served.iter().take(SERVER_KEYS_MAX) {
             if let Ok(key) = <[u8; KEY_DIGEST_BYTES]>::try_from(key.as_slice()) {
                 let key = KeyDigest::from_bytes(key);
-                keep(&mut state.others, key, SERVER_KEYS_MAX, |existing| *existing == key);
+                push_bounded(&mut state.peer_keys, key, SERVER_KEYS_MAX, |existing| {
+                    *existing == key
+                });
             }
         }
     }
@@ -150,35 +154,38 @@ impl Clients {
     /// Returns whether this is any manager's server key.
     pub fn is_server_key(&self, key: &KeyDigest) -> bool {
         let state = self.0.lock();
-        state.own.contains(key) || state.others.contains(key)
+        state.local_keys.contains(key) || state.peer_keys.contains(key)
     }
 
     /// Records a client whose certificate does not specify an extended key usage.
     pub fn record_without_purpose(&self, holder: &Holder) {
         let client = (holder.clone(), Instant::now());
         let is_same = |existing: &(Holder, Instant)| existing.0 == *holder;
-        keep(&mut self.0.lock().without_purpose, client, WITHOUT_PURPOSE_MAX, is_same);
+        push_bounded(&mut self.0.lock().without_purpose, client, WITHOUT_PURPOSE_MAX, is_same);
     }
 
     /// Records the current problem with the TLS files, if any, and returns whether it changed.
     pub fn set_tls_problem(&self, problem: Option<String>) -> bool {
         let mut state = self.0.lock();
-        let has_changed = state.trouble != problem;
-        state.trouble = problem;
+        let has_changed = state.problem != problem;
+        state.problem = problem;
         has_changed
     }
 
     /// Returns the data for `coffer status` warnings.
     pub fn facts(&self) -> ApiFacts {
         let state = self.0.lock();
-        let recent =
-            state.without_purpose.iter().rev().filter(|(_, time)| time.elapsed() < WARNING_DURATION);
+        let recent = state
+            .without_purpose
+            .iter()
+            .rev()
+            .filter(|(_, time)| time.elapsed() < WARNING_DURATION);
         let describe = |(holder, _): &(Holder, Instant)| {
             format!("{} (serial number {})", holder.name(), holder.serial_text()).trim().to_owned()
         };
         ApiFacts {
             without_purpose: recent.map(describe).collect(),
-            trouble: state.trouble.clone(),
+            tls_problem: state.problem.clone(),
             listen_problem: state.status.listen_problem.clone(),
             discovery_problem: state.status.discovery_problem(),
             pair_problem: state.status.pair_problem.clone(),
@@ -210,7 +217,7 @@ mod tests {
             second.record_peer_keys(&[key(1).bytes().to_vec(), key(n).bytes().to_vec()]);
         }
         assert!(second.is_server_key(&key(1)) && !second.is_server_key(&key(2)));
-        assert_eq!(second.0.lock().others.len(), SERVER_KEYS_MAX);
+        assert_eq!(second.0.lock().peer_keys.len(), SERVER_KEYS_MAX);
     }
 
     #[test]

@@ -23,8 +23,8 @@ use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
 use coffer_pki::Credentials;
 use coffer_raft::ProposeError;
+use coffer_storage::dir::{Dir, replace, replace_and_wipe};
 use coffer_storage::disk_key::{self, DiskKey, DiskKeyChange, with_any};
-use coffer_storage::folder::{Folder, replace, replace_and_wipe};
 use coffer_storage::keys::KeyChangeError;
 use coffer_storage::node::{self, Membership};
 use coffer_storage::seal::FileError;
@@ -75,7 +75,7 @@ pub enum FollowError {
 
 /// The keys and progress for locking this manager's disk.
 pub struct DiskLock {
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
     pub disk_key: Arc<DiskKey>,
     pub enrollment: Enrollment,
     /// The version of the autolock setting that has been applied to the disk.
@@ -89,12 +89,12 @@ pub struct DiskLock {
 
 impl DiskLock {
     pub fn new(
-        dir: &Arc<dyn Folder>,
+        dir: &Arc<dyn Dir>,
         disk_key: &Arc<DiskKey>,
         command: Option<Arc<UnlockCommand>>,
     ) -> Self {
         Self {
-            folder: Arc::clone(dir),
+            dir: Arc::clone(dir),
             disk_key: Arc::clone(disk_key),
             enrollment: Enrollment::new(command, Arc::clone(dir), Arc::clone(disk_key)),
             followed: watch::Sender::new(0),
@@ -125,8 +125,8 @@ impl DiskLock {
 
     /// Writes the disk key file and then switches to the new keys.
     fn change(&self, change: DiskKeyChange) -> io::Result<()> {
-        replace_and_wipe(self.folder.as_ref(), disk_key::NAME, &change.file)?;
-        self.disk_key.take(change);
+        replace_and_wipe(self.dir.as_ref(), disk_key::NAME, &change.file)?;
+        self.disk_key.apply(change);
         self.enrollment.disk_changed();
         Ok(())
     }
@@ -134,14 +134,18 @@ impl DiskLock {
     /// Writes the node's certificate and key. The caller must hold `renewing`.
     pub(crate) fn write_identity(&self, credentials: &Credentials) -> io::Result<()> {
         let file = identity::to_file(credentials, self.disk_key.expose(), entropy::random());
-        replace_and_wipe(self.folder.as_ref(), identity::NAME, &file)
+        replace_and_wipe(self.dir.as_ref(), identity::NAME, &file)
     }
 
     /// Signs the node's next key with its current key and stores the signature, so that nodes that
     /// are offline now can verify the change later. Call this before the new key is used.
-    pub(crate) fn roll_over(&self, membership: Membership, next: &Credentials) -> Result<(), RenewError> {
+    pub(crate) fn roll_over(
+        &self,
+        membership: Membership,
+        next: &Credentials,
+    ) -> Result<(), RenewError> {
         let in_use = self.read_identity()?;
-        Ok(rollovers::append(self.folder.as_ref(), membership, &in_use.key, &next.key)?)
+        Ok(rollovers::append(self.dir.as_ref(), membership, &in_use.key, &next.key)?)
     }
 
     /// Reads the list of managers that this one received when it joined.
@@ -149,13 +153,13 @@ impl DiskLock {
         let parse = |file: Vec<u8>| {
             with_any(&self.disk_key, |key| managers::parse(key, context, &file)).ok()
         };
-        let trusted = self.folder.read(managers::NAME).ok().and_then(parse);
+        let trusted = self.dir.read(managers::NAME).ok().and_then(parse);
         trusted.map_or_else(Vec::new, |trusted| trusted.managers)
     }
 
     /// Reads the node's certificate and key. The caller must hold `renewing`.
     pub fn read_identity(&self) -> Result<Credentials, RenewError> {
-        let file = Zeroizing::new(self.folder.read(identity::NAME)?);
+        let file = Zeroizing::new(self.dir.read(identity::NAME)?);
         Ok(with_any(&self.disk_key, |key| identity::parse(key, &file))?)
     }
 
@@ -165,7 +169,7 @@ impl DiskLock {
         name: &str,
         parse: impl Fn(&[u8; 32], &[u8]) -> Result<T, FileError>,
     ) -> Result<T, FollowError> {
-        let file = Zeroizing::new(self.folder.read(name)?);
+        let file = Zeroizing::new(self.dir.read(name)?);
         Ok(with_any(&self.disk_key, |key| parse(key, &file))?)
     }
 }
@@ -294,7 +298,7 @@ fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     let key = locking.disk_key.expose();
     let membership = locking.read(node::NAME, Membership::parse)?;
     let file = membership.to_file(key, entropy::random());
-    replace(locking.folder.as_ref(), node::NAME, &file)?;
+    replace(locking.dir.as_ref(), node::NAME, &file)?;
     let credentials = locking.read(identity::NAME, identity::parse)?;
     Ok(locking.write_identity(&credentials)?)
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use coffer_os::error_chain::chain;
 use coffer_os::simulation;
+use coffer_storage::dir::Dir;
 use coffer_storage::disk_key::{DiskKey, Locked};
-use coffer_storage::folder::Folder;
 use coffer_storage::unlock_copies;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ use super::unlock_command::{UnlockCommand, UnlockCommandError};
 /// The state of a manager's encrypted copies of the unlock key.
 pub struct Enrollment {
     command: Option<Arc<UnlockCommand>>,
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     disk_key: Arc<DiskKey>,
     /// The key that the disk is about to be locked under.
     upcoming: watch::Sender<Option<Arc<Locked>>>,
@@ -30,14 +30,14 @@ pub struct Enrollment {
 impl Enrollment {
     pub(super) fn new(
         command: Option<Arc<UnlockCommand>>,
-        dir: Arc<dyn Folder>,
+        dir: Arc<dyn Dir>,
         disk_key: Arc<DiskKey>,
     ) -> Self {
         if let Some(command) = &command {
             // An earlier outcome may be about another cluster's key with the same version.
             command.latest.send_replace(None);
         }
-        Self { command, folder: dir, disk_key, upcoming: watch::Sender::new(None) }
+        Self { command, dir, disk_key, upcoming: watch::Sender::new(None) }
     }
 
     pub fn has_command(&self) -> bool {
@@ -46,7 +46,7 @@ impl Enrollment {
 
     /// Returns why the command would not unlock the disk. Returns `None` if it would, if there is
     /// no command, or if autolock is off.
-    pub fn trouble(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<String> {
         let command = self.command.as_ref()?;
         let version = self.disk_key.unlock_version()?;
         match &*command.latest.borrow() {
@@ -69,7 +69,10 @@ impl Enrollment {
     pub(super) async fn wait_for_attempt(&self, version: u32) {
         let Some(command) = &self.command else { return };
         let mut latest = command.latest.subscribe();
-        latest.wait_for(|attempt| attempt.as_ref().is_some_and(|attempt| attempt.version == version)).await.ok();
+        latest
+            .wait_for(|attempt| attempt.as_ref().is_some_and(|attempt| attempt.version == version))
+            .await
+            .ok();
     }
 
     /// Maintains the copies. Never returns.
@@ -96,7 +99,7 @@ impl Enrollment {
     }
 
     /// Returns the upcoming key, or else the disk's key.
-    fn wanted_key(&self) -> Option<Arc<Locked>> {
+    fn desired_key(&self) -> Option<Arc<Locked>> {
         let upcoming = self.upcoming.borrow().clone();
         upcoming.or_else(|| self.disk_key.unlock_key().map(Arc::new))
     }
@@ -106,7 +109,7 @@ impl Enrollment {
     async fn remove_unneeded(&self, upcoming: Option<u32>) {
         let needed = self.disk_key.unlock_version().into_iter().chain(upcoming);
         let versions: Vec<u32> = needed.filter(|_| self.has_command()).collect();
-        let dir = Arc::clone(&self.folder);
+        let dir = Arc::clone(&self.dir);
         let remove = move || unlock_copies::retain(dir.as_ref(), &versions);
         if let Err(error) = simulation::blocking_or_never(remove).await {
             tracing::warn!(%error, "cannot remove an obsolete cluster/unlock-key file");
@@ -117,10 +120,14 @@ impl Enrollment {
     async fn keep_enrolled(&self) {
         let mut retry_delay = Duration::ZERO;
         while let Some(command) = &self.command
-            && let Some(key) = self.wanted_key()
+            && let Some(key) = self.desired_key()
         {
             let failure = self.enroll(command, &key).await.err().map(|error| chain(&error));
-            retry_delay = if failure.is_some() { UnlockCommand::backoff(retry_delay) } else { Duration::ZERO };
+            retry_delay = if failure.is_some() {
+                UnlockCommand::backoff(retry_delay)
+            } else {
+                Duration::ZERO
+            };
             command.record(key.version, failure);
             // Between tests, the key is only in guarded memory.
             drop(key);
@@ -137,7 +144,7 @@ impl Enrollment {
         command: &UnlockCommand,
         locked @ Locked { key, version }: &Locked,
     ) -> Result<(), UnlockCommandError> {
-        match command.decrypt_stored(Arc::clone(&self.folder), *version).await {
+        match command.decrypt_stored(Arc::clone(&self.dir), *version).await {
             Ok(stored) if stored.equals(key.expose()) => return Ok(()),
             Err(UnlockCommandError::NoCopy) => {}
             // Keep the message stable while the command continues to fail.
@@ -145,6 +152,6 @@ impl Enrollment {
             Ok(_) => command.record(*version, Some(chain(&command.wrong_key()))),
             Err(error) => command.record(*version, Some(chain(&error))),
         }
-        command.store(Arc::clone(&self.folder), locked).await
+        command.store(Arc::clone(&self.dir), locked).await
     }
 }

@@ -94,7 +94,10 @@ async fn try_urls(
             let body = Some(body.to_owned());
             let response = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
             let local_secs = clock::now().secs();
-            Ok(parse(response.body(), node_tls.map_or(local_secs, |tls| tls.corrected(local_secs)))?)
+            Ok(parse(
+                response.body(),
+                node_tls.map_or(local_secs, |tls| tls.corrected(local_secs)),
+            )?)
         };
         match timeout(EXTERNAL_CA_TIMEOUT, exchange).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),

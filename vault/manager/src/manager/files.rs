@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_os::entropy;
-use coffer_os::state_dir::HomeError;
+use coffer_os::state_dir::StateDirError;
 use coffer_pki::Credentials;
+use coffer_storage::dir::{Dir, replace};
 use coffer_storage::disk_key::{self, DiskKey, DiskKeyError, with_any};
-use coffer_storage::folder::{Folder, replace};
 use coffer_storage::keyring::{self, Keyring};
 use coffer_storage::node::{self, Membership};
 use coffer_storage::peer::{self, PeerKeys};
@@ -21,7 +21,7 @@ use super::{CLUSTER, ManagerError};
 
 /// Everything that a manager reads from disk before it starts.
 pub struct Files {
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
     pub disk_key: DiskKey,
     pub keyring: Keyring,
     pub membership: Membership,
@@ -38,7 +38,7 @@ impl Files {
         let dir = home.existing(dir_name).map_err(io_error(CLUSTER))?;
         let read = |name| {
             home.read_closed(&Path::new(dir_name).join(name)).map_err(|error| match error {
-                HomeError::Io { source, .. } => io_error(name)(source),
+                StateDirError::Io { source, .. } => io_error(name)(source),
                 other => other.into(),
             })
         };
@@ -46,7 +46,7 @@ impl Files {
     }
 
     fn read_from(
-        dir: Arc<dyn Folder>,
+        dir: Arc<dyn Dir>,
         read: impl Fn(&'static str) -> Result<Zeroizing<Vec<u8>>, ManagerError>,
         unlock_key: Option<&UnlockKey>,
     ) -> Result<Self, ManagerError> {
@@ -66,12 +66,12 @@ impl Files {
         let credentials = with_any(&disk_key, |key| identity::parse(key, &identity_file))?;
         let peer_file = read(peer::NAME)?;
         let peer = with_any(&disk_key, |key| PeerKeys::parse(key, &context, &peer_file))?;
-        Ok(Self { folder: dir, disk_key, keyring, membership, credentials, peer })
+        Ok(Self { dir, disk_key, keyring, membership, credentials, peer })
     }
 
     /// Writes all files.
     pub fn write(&self) -> io::Result<()> {
-        let dir = self.folder.as_ref();
+        let dir = self.dir.as_ref();
         let key = self.disk_key.expose();
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
         replace(dir, disk_key::NAME, &file)?;

@@ -27,8 +27,8 @@ pub(super) struct InFlightGrowth(Mutex<BTreeMap<Option<Names>, Growth>>);
 
 /// A guard that counts one change as in flight until it is dropped.
 pub(super) struct GrowthReservation<'a> {
-    all: &'a InFlightGrowth,
-    own: Growth,
+    in_flight: &'a InFlightGrowth,
+    growth: Growth,
     keys: Vec<Option<Names>>,
 }
 
@@ -45,15 +45,15 @@ impl InFlightGrowth {
             let sum = totals.entry(key.clone()).or_default();
             *sum = sum.with(growth);
         }
-        (GrowthReservation { all: self, own: growth, keys }, totals.clone())
+        (GrowthReservation { in_flight: self, growth, keys }, totals.clone())
     }
 }
 
 impl Drop for GrowthReservation<'_> {
     fn drop(&mut self) {
-        let mut totals = self.all.0.lock();
+        let mut totals = self.in_flight.0.lock();
         for key in self.keys.drain(..) {
-            let remaining = totals.remove(&key).unwrap_or_default().without(self.own);
+            let remaining = totals.remove(&key).unwrap_or_default().without(self.growth);
             if remaining != Growth::default() {
                 totals.insert(key, remaining);
             }
@@ -101,7 +101,7 @@ impl Manager {
             let mut needs = state.needs(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
         });
-        let ids = name.map(|name| state.plan_room(&name, error));
+        let ids = name.map(|name| state.plan_purge(&name, error));
         let ids = ids.filter(|ids| !ids.is_empty()).ok_or(error)?;
         let rights = state.rights(actor, now);
         let writer = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
@@ -130,9 +130,11 @@ impl Manager {
             return Ok(None);
         }
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
-        let (reservation, in_flight) = self.under_way.count(growth, &prefixes);
+        let (reservation, in_flight) = self.in_flight.count(growth, &prefixes);
         let total = in_flight.get(&None).copied().unwrap_or_default();
-        state.check_capacity(actor, growth, total, self.memory_budget).map_err(|error| (error, None))?;
+        state
+            .check_capacity(actor, growth, total, self.memory_budget)
+            .map_err(|error| (error, None))?;
         let share = Growth::share(self.memory_budget, self.prefix_share);
         let in_flight: Vec<_> =
             in_flight.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();

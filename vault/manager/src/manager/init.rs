@@ -29,8 +29,8 @@ use coffer_pki::public::PublicKey;
 use coffer_pki::root::{RootError, RootPlan, issue_root};
 use coffer_pki::token::TokenSecret;
 use coffer_pki::{Credentials, csr};
+use coffer_storage::dir::Dir;
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::Folder;
 use coffer_storage::home;
 use coffer_storage::keyring::Keyring;
 use coffer_storage::node::Membership;
@@ -105,7 +105,7 @@ async fn make(
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
     let home = home::at(state_dir).root()?;
-    let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, options, limits)).await?;
+    let manager = Box::pin(init_cluster_in(home.subdir(DRAFT)?, options, limits)).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
     Ok(manager)
@@ -113,7 +113,7 @@ async fn make(
 
 /// Like `init_cluster`, but writes directly into an empty directory.
 async fn init_cluster_in(
-    dir: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
@@ -131,14 +131,15 @@ async fn init_cluster_in(
     let keyring = Keyring::first(entropy::fill)?;
     let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
     root.cluster.configure(options.settings.clone());
-    let (issued, credentials) = own_identity(&root.cluster, root.key.expose(), membership.node)?;
+    let (issued, credentials) =
+        generate_identity(&root.cluster, root.key.expose(), membership.node)?;
     let peer = PeerKeys::generate()?;
-    let node = own_node(membership, &options, issued, peer.current.pin());
-    let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer };
+    let node = local_node(membership, &options, issued, peer.current.pin());
+    let files = Files { dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     let consensus = manager.consensus();
-    let bootstrapped = consensus.bootstrap(own_member(membership, &node)).await;
+    let bootstrapped = consensus.bootstrap(local_member(membership, &node)).await;
     let creation = CreateCluster { cluster: root.cluster, node };
     bootstrapped.map_err(ManagerError::from)?;
     consensus.lead().await.map_err(CallError::from)?;
@@ -204,7 +205,7 @@ impl Root {
 
 /// Generates a manager key and certificate for this node, and returns the certificate record and
 /// the credentials.
-pub(crate) fn own_identity(
+pub(crate) fn generate_identity(
     cluster: &Cluster,
     root_key: &[u8],
     node: NodeId,
@@ -251,14 +252,14 @@ fn unset() -> Meta {
 }
 
 /// Returns the entry in Raft's membership that matches this node's record.
-pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
+pub(crate) fn local_member(membership: Membership, node: &Node) -> ListedManager {
     let addr = node.addr.clone();
     let keys = node.seat.keys();
     ListedManager { id: node.id, raft_id: membership.raft_id, addr, keys }
 }
 
 /// Builds this node's record as the cluster's only manager.
-pub(crate) fn own_node(
+pub(crate) fn local_node(
     membership: Membership,
     options: &ClusterInitOptions,
     issued: Issued,
@@ -272,7 +273,7 @@ pub(crate) fn own_node(
         availability: Availability::Active,
         addr: options.addr.clone(),
         engine_version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: Level::known(),
+        level: Level::max_supported(),
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(membership.raft_id),

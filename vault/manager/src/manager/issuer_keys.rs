@@ -81,7 +81,7 @@ impl IssuerKeys {
         if issuer.keys.is_some() {
             return issuer.keys.clone();
         }
-        let cache = self.known(policy, issuer);
+        let cache = self.cache_for(policy, issuer);
         let now_secs = clock::now().secs();
         if force_refresh || !cache.borrow().keys.is_fresh(now_secs) {
             let should_fetch = cache.send_if_modified(|cache| {
@@ -101,20 +101,22 @@ impl IssuerKeys {
 
     /// Caches the keys that were fetched before the issuer was added.
     pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, response: KeySetResponse) {
-        self.known(policy, issuer).send_modify(|cache| cache.take(Ok(response)));
+        self.cache_for(policy, issuer).send_modify(|cache| cache.take(Ok(response)));
     }
 
     /// Returns the number of usable keys, and the error from the last fetch if it failed.
     pub(super) fn status(&self, policy: &Policy, issuer: &Arc<Issuer>) -> (usize, Option<String>) {
-        let cache = self.known(policy, issuer);
+        let cache = self.cache_for(policy, issuer);
         let cache = cache.borrow();
         let keys = issuer.keys.as_ref().or_else(|| cache.keys.usable(clock::now().secs()));
         (keys.map_or(0, |keys| keys.count()), cache.error.clone())
     }
 
-    fn known(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<CachedKeys> {
+    fn cache_for(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<CachedKeys> {
         let mut caches = self.0.lock();
-        if let Some((_, cache)) = caches.get(&issuer.name).filter(|(cached_issuer, _)| Arc::ptr_eq(cached_issuer, issuer)) {
+        if let Some((_, cache)) =
+            caches.get(&issuer.name).filter(|(cached_issuer, _)| Arc::ptr_eq(cached_issuer, issuer))
+        {
             return cache.clone();
         }
         let cache = watch::Sender::default();
@@ -127,8 +129,9 @@ impl IssuerKeys {
 impl CachedKeys {
     fn take(&mut self, fetched: Result<KeySetResponse, String>) {
         let now_secs = clock::now().secs();
-        self.error =
-            fetched.map(|response| self.keys.replace(response.keys, &response.cache_control, now_secs)).err();
+        self.error = fetched
+            .map(|response| self.keys.replace(response.keys, &response.cache_control, now_secs))
+            .err();
         self.is_fetching = false;
     }
 }
@@ -147,7 +150,7 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError>
     let fetching = async {
         let discovery = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
         let response =
-            get(issuer, &jwt::discovered(discovery.body(), issuer.url.as_str(), "jwks_uri")?)
+            get(issuer, &jwt::discovered_url(discovery.body(), issuer.url.as_str(), "jwks_uri")?)
                 .await?;
         let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
         let cache_control = header.unwrap_or_default().to_owned();

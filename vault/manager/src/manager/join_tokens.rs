@@ -55,7 +55,8 @@ impl Manager {
         options: JoinTokenOptions,
     ) -> Result<(TokenId, Zeroizing<String>), TokenRefused> {
         let JoinTokenOptions { role, ttl_secs, uses_max, returning } = options;
-        if let Some(requested_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl)) {
+        if let Some(requested_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl))
+        {
             return Err(TokenRefused::Ttl { asked_secs: requested_secs });
         }
         if uses_max == Some(0) {
@@ -114,6 +115,7 @@ impl Manager {
         let token = view.state.tokens().find(reference);
         let token = token.map_err(|error| Refusal::lookup(ObjectKind::Token, reference, error));
         let id = token?.id;
-        self.change(context, vec![id.object()], Action::Cluster(ClusterAction::RevokeToken(id))).await
+        self.change(context, vec![id.object()], Action::Cluster(ClusterAction::RevokeToken(id)))
+            .await
     }
 }

@@ -7,7 +7,7 @@ use coffer_core::keys::seal::{Plaintext, seal};
 use coffer_core::kv::{self, Key, KvAction, MountName, Origin, Put};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::fields::{self, Form};
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal, SecretAction};
 use coffer_os::entropy;
@@ -71,8 +71,8 @@ impl Manager {
             let action = {
                 let state = self.consensus.view().state;
                 let existing = state.secrets().by_name(&name.folded());
-                let id =
-                    existing.map_or_else(|| ObjectId::from_entropy(entropy::random()), |secret| secret.id);
+                let id = existing
+                    .map_or_else(|| ObjectId::from_entropy(entropy::random()), |secret| secret.id);
                 let version_index = existing.map(|secret| secret.meta.version_index);
                 match prepare(&state, Key { name: name.clone(), id, seen: version_index }) {
                     Ok(Some(action)) => Action::Secret(SecretAction::Kv(action)),
@@ -97,8 +97,9 @@ impl Manager {
         write: &KvWrite,
     ) -> Result<Option<KvAction>, AccessError> {
         let secret = state.secrets().get(key.id).map(AsRef::as_ref);
-        let merged =
-            secret.filter(|_| write.is_patch).map(|secret| self.patched(state, secret, &write.object));
+        let merged = secret
+            .filter(|_| write.is_patch)
+            .map(|secret| self.patched(state, secret, &write.object));
         let merged = merged.transpose()?.flatten();
         if write.is_patch && merged.is_none() {
             return Ok(None);
@@ -120,11 +121,13 @@ impl Manager {
     fn patched(
         &self,
         state: &State,
-        secret: &Versioned,
+        secret: &Secret,
         patch: &Plaintext,
     ) -> Result<Option<Plaintext>, AccessError> {
         let current = secret.current_version();
-        let Some(current) = current.filter(|version| state.is_readable(secret, version, self.now())) else {
+        let Some(current) =
+            current.filter(|version| state.is_readable(secret, version, self.now()))
+        else {
             return Ok(None);
         };
         let value = self.open_version(Class::Secret, secret.id, current)?;

@@ -31,7 +31,7 @@ pub struct ManagerPoller<'a> {
 
 /// A manager's response to a poll.
 pub struct PollResponse {
-    pub shown: PresentedChain,
+    pub presented: PresentedChain,
     pub rollovers: Vec<Rollover>,
     pub managers: Vec<ListedManager>,
 }
@@ -48,7 +48,7 @@ impl ManagerPoller<'_> {
             let (channel, presented) =
                 dialed.map_err(|error| Status::unavailable(error.to_string()))?;
             let (rollovers, managers) = client::peers::list(channel).await?;
-            Ok(PollResponse { shown: presented, rollovers, managers })
+            Ok(PollResponse { presented, rollovers, managers })
         };
         let call = timeout(TIMEOUT, call);
         async {
@@ -73,7 +73,11 @@ impl ManagerPoller<'_> {
             let Ok((addr, response)) = joined else { continue };
             match response {
                 Ok(response) => match statement(response, self.cluster, trusted) {
-                    Some(statement) if statements.iter().all(|other| other.from != statement.from) => statements.push(statement),
+                    Some(statement)
+                        if statements.iter().all(|other| other.from != statement.from) =>
+                    {
+                        statements.push(statement)
+                    }
                     Some(_) => {}
                     None => tracing::warn!(addr, "a manager responded with an unknown key"),
                 },
@@ -98,7 +102,7 @@ fn statement(
     cluster: ClusterId,
     trusted: &[ListedManager],
 ) -> Option<Statement> {
-    let PollResponse { shown: presented, rollovers, managers } = response;
+    let PollResponse { presented, rollovers, managers } = response;
     let claim = presented.claim;
     let manager = trusted.iter().find(|manager| manager.id.as_str() == claim.node)?;
     let keys: Vec<_> = manager.keys.iter().map(|key| KeyDigest::from_bytes(key.0)).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coffer_core::id::NodeId;
 use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
 use coffer_core::node::KeyPin;
-use coffer_core::node::membership::{Member, MembershipView, Obstacle, has_majority};
+use coffer_core::node::membership::{Blocker, Member, MembershipView, has_majority};
 use coffer_core::state::State;
 use coffer_core::state::command::Refusal;
 use coffer_raft::RaftStatus;
@@ -38,7 +38,9 @@ pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipVie
         leader: raft_status.leader.unwrap_or_default(),
         last_index: raft_status.last_index,
         membership_index: raft_status.membership_index,
-        next_voters: raft_status.is_changing.then(|| next_voters.map(|member| member.raft_id).collect()),
+        next_voters: raft_status
+            .is_changing
+            .then(|| next_voters.map(|member| member.raft_id).collect()),
         members: members.collect(),
         records: state.recorded_managers(),
     }
@@ -54,11 +56,11 @@ impl Manager {
 
     /// Returns the reason why a node does not have its desired role yet, or `None` if it already
     /// has that role.
-    pub async fn role_obstacle(&self, id: NodeId) -> Option<Obstacle> {
+    pub async fn role_blocker(&self, id: NodeId) -> Option<Blocker> {
         let find_blocker = |raft_status: &RaftStatus| {
             let membership_view = membership_view(raft_status, &self.consensus.view().state);
             membership_view
-                .role_obstacle(membership_view.records.iter().find(|record| record.id == id)?)
+                .role_blocker(membership_view.records.iter().find(|record| record.id == id)?)
         };
         // Any manager can tell whether there is an obstacle, but only the leader knows what it is.
         find_blocker(&self.consensus.raft_status())?;
@@ -95,7 +97,7 @@ impl Manager {
             return Err(Refusal::LastManager);
         }
         let is_enough = |count| has_majority(count, voters.len());
-        let reachable = self.answering(&voters, is_enough).await;
+        let reachable = self.reachable_managers(&voters, is_enough).await;
         if is_enough(reachable.len()) { Ok(()) } else { Err(Refusal::QuorumLoss) }
     }
 
@@ -108,7 +110,7 @@ impl Manager {
 
     /// Contacts these managers and returns those that responded. Stops as soon as `is_enough`
     /// returns true for the number of responses, or after `MANAGER_SILENT_MS`.
-    pub async fn answering(
+    pub async fn reachable_managers(
         &self,
         managers: &[NodeId],
         is_enough: impl Fn(usize) -> bool,

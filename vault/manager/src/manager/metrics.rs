@@ -12,7 +12,7 @@ use super::stored_certificates::StoredCertificates;
 
 /// All of a manager's counters.
 #[derive(Default)]
-pub struct Meters {
+pub struct Metrics {
     /// Commands proposed by this manager, regardless of outcome.
     pub proposals: Counter,
     /// Rejected or failed changes, by reason.
@@ -45,7 +45,7 @@ impl ForgedCertificates {
     }
 }
 
-impl Meters {
+impl Metrics {
     /// Counts a proposed change.
     pub fn acted<T>(&self, result: &Result<T, CallError>) {
         self.proposals.count();

@@ -13,7 +13,7 @@ use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::limits::ENROLLMENT_SILENCE;
 use coffer_core::limits::MANAGERS_LISTED_MAX;
-use coffer_core::node::presence::{Presence, SessionsTooMany};
+use coffer_core::node::presence::{Presence, TooManySessions};
 use coffer_core::node::{Availability, Node, NodeStatus, Role, WorkerDescription};
 use coffer_core::service::assignment::Assignments;
 use coffer_core::state::command::{Action, ClusterAction, NodeAction, ObjectKind, Refusal};
@@ -44,7 +44,7 @@ pub enum SessionError {
     #[error("this manager is not the leader: reconnect")]
     NotLeader,
     #[error(transparent)]
-    TooMany(#[from] SessionsTooMany),
+    TooMany(#[from] TooManySessions),
     /// Matches Swarm's message. The node responds by starting a new session.
     #[error("node not registered")]
     NotRegistered,
@@ -109,7 +109,8 @@ impl Assigned {
     /// Publishes the assignments, unless newer ones have already been published.
     fn notify(self, sender: &watch::Sender<Self>) {
         sender.send_if_modified(|current| {
-            let has_changed = current.index <= self.index && current.assignments != self.assignments;
+            let has_changed =
+                current.index <= self.index && current.assignments != self.assignments;
             if current.index <= self.index {
                 *current = self;
             }
@@ -255,7 +256,7 @@ impl Sessions {
 
     /// Sends updates to nodes whose information changed, and closes the sessions of removed nodes.
     /// Returns the node status changes that the caller should record.
-    fn look(&self, state: &State, raft_status: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
+    fn refresh(&self, state: &State, raft_status: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
         let managers = peers(state);
         let roots = trust_bundle(state);
@@ -316,7 +317,7 @@ fn session_info(
         labels: node.labels.clone(),
         managers: Arc::clone(managers),
         roots: Arc::clone(roots),
-        is_to_renew: state.is_to_renew(node),
+        is_to_renew: state.should_renew(node),
     }
 }
 
@@ -352,7 +353,8 @@ impl Manager {
             leader.presence.begin(id, session, now)?;
             let assigned = Arc::default();
             let window = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
-            let live = LiveSession { session, session_info, assigned, stream_task: None, written: window };
+            let live =
+                LiveSession { session, session_info, assigned, stream_task: None, written: window };
             leader.live.insert(id, live);
         }
         self.describe(node, description).await?;
@@ -498,7 +500,7 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
         let is_leader = *leadership.borrow_and_update() && has_quorum;
         if is_leader && view.state.cluster().is_some() {
             let throttle = Throttle::begin();
-            let changed = manager.sessions().look(&view.state, &raft_status);
+            let changed = manager.sessions().refresh(&view.state, &raft_status);
             let pause = throttle.end();
             if report(&manager, changed).await.is_err() {
                 break;

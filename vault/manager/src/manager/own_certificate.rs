@@ -120,7 +120,7 @@ async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<
         Tls::new(&credentials)?;
         manager.locking().roll_over(manager.membership(), &credentials)?;
         manager.locking().write_identity(&credentials)?;
-        manager.tls().exchange(&credentials)?;
+        manager.tls().replace_credentials(&credentials)?;
         Ok(())
     });
     written.await.map_err(|_| RenewError::Stopped)?

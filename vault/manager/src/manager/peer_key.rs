@@ -6,8 +6,8 @@ use std::sync::Arc;
 use coffer_core::node::KeyPin;
 use coffer_os::{entropy, simulation};
 use coffer_pki::key::KeyError;
+use coffer_storage::dir::replace_and_wipe;
 use coffer_storage::disk_key::with_any;
-use coffer_storage::folder::replace_and_wipe;
 use coffer_storage::peer::{self, PeerKey, PeerKeys};
 use coffer_storage::seal::FileError;
 use coffer_tls::TlsError;
@@ -80,7 +80,7 @@ impl Manager {
     }
 
     fn read_peer_keys(&self) -> Result<PeerKeys, PeerKeyError> {
-        let file = Zeroizing::new(self.locking.folder.read(peer::NAME)?);
+        let file = Zeroizing::new(self.locking.dir.read(peer::NAME)?);
         let context = self.membership.context();
         Ok(with_any(&self.locking.disk_key, |key| PeerKeys::parse(key, &context, &file))?)
     }
@@ -89,6 +89,6 @@ impl Manager {
         let disk_key = self.locking.disk_key.expose();
         let context = self.membership.context();
         let file = keys.to_file(disk_key, &context, entropy::random());
-        replace_and_wipe(self.locking.folder.as_ref(), peer::NAME, &file)
+        replace_and_wipe(self.locking.dir.as_ref(), peer::NAME, &file)
     }
 }

@@ -63,12 +63,12 @@ mod tests {
 
     #[tokio::test]
     async fn queued_commands_count_against_the_memory_budget() {
-        let dir = coffer_testkit::folder();
+        let dir = coffer_testkit::temp_dir();
         let manager = testing::manager(&dir).await;
         let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
         let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
         let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
-        let _busy = manager.turns.take(key.unwrap(), COST_MAX).await;
+        let _busy = manager.queue_slots.take(key.unwrap(), COST_MAX).await;
         let create = |name| {
             let config = NewSecret {
                 name: SecretName::parse(name).unwrap(),

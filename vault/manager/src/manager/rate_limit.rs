@@ -62,7 +62,7 @@ impl RateLimitKind {
     }
 
     /// Returns the operation's display name.
-    pub fn words(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         match self {
             Self::Reads => "reads of secrets",
             Self::Logins | Self::ProgramLogins => "logins",
@@ -98,7 +98,7 @@ impl RateLimits {
         now_secs: u64,
     ) -> Result<(), AccessRefusal> {
         let rate = kind.rate();
-        let operation = kind.words();
+        let operation = kind.display_name();
         let Buckets { buckets, swept_at_secs } = &mut *self.0.lock();
         if buckets.len() >= PRUNE_THRESHOLD && *swept_at_secs != now_secs {
             *swept_at_secs = now_secs;
@@ -138,7 +138,7 @@ impl RateLimits {
     /// Returns how many calls a caller can make right now.
     pub(super) fn left(&self, kind: RateLimitKind, key: LimitKey, now_secs: u64) -> u64 {
         let bucket = self.0.lock().buckets.get(&(kind, key)).copied();
-        bucket.map_or_else(|| kind.rate().burst.into(), |bucket| bucket.left(now_secs))
+        bucket.map_or_else(|| kind.rate().burst.into(), |bucket| bucket.available(now_secs))
     }
 }
 
@@ -162,7 +162,10 @@ mod tests {
                     .count()
             };
             let burst = usize::try_from(rate.burst).unwrap();
-            assert_eq!([count_allowed(1, 0), count_allowed(2, 0), count_allowed(1, rate.every_secs)], [burst, burst, 1]);
+            assert_eq!(
+                [count_allowed(1, 0), count_allowed(2, 0), count_allowed(1, rate.every_secs)],
+                [burst, burst, 1]
+            );
         }
     }
 

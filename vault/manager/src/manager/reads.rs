@@ -7,7 +7,7 @@ use coffer_core::access::Rights;
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{OpenError, Plaintext, SealContext, Sealed, open_into};
-use coffer_core::secret::{Class, Version, VersionRef, Versioned};
+use coffer_core::secret::{Class, Secret, Version, VersionRef};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Actor, Refusal, SecretAction};
 use coffer_memory::Guarded;
@@ -33,7 +33,7 @@ impl Manager {
         &self,
         context: RequestContext,
         state: &State,
-        secret: &Versioned,
+        secret: &Secret,
         number: u32,
     ) -> Result<Plaintext, CallError> {
         let rights = self.rights(state, &context);
@@ -57,11 +57,12 @@ impl Manager {
     ) -> Result<u64, CallError> {
         let actor = context.actor.clone().unwrap_or(Actor::CLUSTER);
         let now = self.now();
-        let key = ReadKey::new(&actor, rights.identity().map(|identity| identity.id), versions.clone());
+        let key =
+            ReadKey::new(&actor, rights.identity().map(|identity| identity.id), versions.clone());
         let readable = state.require_readable(&versions, now);
         let count = versions.len();
         let action = Action::Secret(SecretAction::Read(versions));
-        state.judge(rights, &action, now).and(readable)?;
+        state.authorize(rights, &action, now).and(readable)?;
         let attribute = || {
             let needs = state.needs(&action, now);
             let binding = needs.first().and_then(|need| rights.binding_for(need));
@@ -109,7 +110,7 @@ impl Manager {
     }
 
     /// Decrypts a config's current version, which does not need guarded memory.
-    pub fn open_config(&self, config: &Versioned) -> Result<Plaintext, ValueError> {
+    pub fn open_config(&self, config: &Secret) -> Result<Plaintext, ValueError> {
         let current = config.current_version().ok_or(OpenError)?;
         self.open_version_with(Class::Config, config.id, current, Self::open_plain)
     }

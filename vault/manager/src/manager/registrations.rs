@@ -60,7 +60,8 @@ impl Manager {
         status: Health,
     ) -> Result<(), Status> {
         let is_recorded = |view: &View| {
-            let check = view.state.registrations().get(serial).and_then(|instance| instance.spec.check(id));
+            let check =
+                view.state.registrations().get(serial).and_then(|instance| instance.spec.check(id));
             check.is_none_or(|check| check.status == status)
         };
         let update = async {

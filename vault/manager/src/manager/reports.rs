@@ -58,7 +58,7 @@ impl Reports {
         {
             return Arc::clone(reports);
         }
-        let reports = Arc::new(ask_all(manager).await);
+        let reports = Arc::new(fetch_all(manager).await);
         *newest = Some((Instant::now(), term, Arc::clone(&reports)));
         reports
     }
@@ -89,7 +89,10 @@ impl Reports {
 }
 
 /// Returns the leader's report, if the leader is another manager and has answered.
-pub fn leaders_report<'a>(raft_status: &RaftStatus, reports: &'a PeerReports) -> Option<&'a Report> {
+pub fn leaders_report<'a>(
+    raft_status: &RaftStatus,
+    reports: &'a PeerReports,
+) -> Option<&'a Report> {
     let leader = &raft_status.leader_member()?.node_id;
     match reports.get(leader)? {
         // Check for followers instead of `leader_id`, because a leader that has lost its majority
@@ -114,7 +117,7 @@ pub fn with_leaders_report(mut raft_status: RaftStatus, reports: &PeerReports) -
 }
 
 /// Requests reports from all peers concurrently.
-pub(super) async fn ask_all(manager: &Manager) -> PeerReports {
+pub(super) async fn fetch_all(manager: &Manager) -> PeerReports {
     let calls = manager.peers().into_iter().map(|peer| async move {
         let report = timeout(PEER_REPORT_TIMEOUT, ask(manager, peer.id.as_str())).await;
         (peer.id.to_string(), report.unwrap_or(PeerReport::Silence))

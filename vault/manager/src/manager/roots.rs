@@ -1,6 +1,6 @@
 //! Handles operator requests for root CA rotation, and performs a rotation's final step.
 
-use coffer_core::cluster::root::{Begin, EXTERNAL_MAX, RootRefusal, RotationStep};
+use coffer_core::cluster::root::{BeginRotation, EXTERNAL_MAX, RootRefusal, RotationStep};
 use coffer_core::cluster::{Cluster, Signer};
 use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
 use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
@@ -27,7 +27,7 @@ use super::{CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS, ValueErr
 #[derive(Default)]
 pub struct RootRotationOptions {
     /// An operator-supplied root. If `None`, a new one is generated.
-    pub brought: Option<SuppliedRoot>,
+    pub supplied: Option<SuppliedRoot>,
     /// The external CAs that sign with the supplied root. Empty if the managers sign.
     pub external: Vec<HttpsUrl>,
     /// The new certificate lifetime, if it changes.
@@ -176,10 +176,11 @@ impl Manager {
 
     async fn check_settings(&self, options: &RootRotationOptions) -> Result<(), RootError> {
         let lifetimes = LIFETIME_MIN_SECS..=CERTIFICATE_LIFETIME_SECS_MAX;
-        if let Some(requested_secs) = options.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
+        if let Some(requested_secs) = options.lifetime_secs.filter(|secs| !lifetimes.contains(secs))
+        {
             return Err(RootError::Lifetime { asked_secs: requested_secs });
         }
-        if let Some(supplied) = options.brought.as_ref().filter(|_| !options.external.is_empty()) {
+        if let Some(supplied) = options.supplied.as_ref().filter(|_| !options.external.is_empty()) {
             self.try_external(&supplied.certificate, &options.external).await?;
         }
         Ok(())
@@ -189,7 +190,7 @@ impl Manager {
         &self,
         view: &View,
         options: &RootRotationOptions,
-    ) -> Result<Begin, RootError> {
+    ) -> Result<BeginRotation, RootError> {
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let roots = &cluster.roots;
         if roots.change.is_some() {
@@ -213,11 +214,11 @@ impl Manager {
         let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
         let mode =
             if options.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
-        Ok(Begin {
+        Ok(BeginRotation {
             id: roots.last_rotation.saturating_add(1),
             to,
             mode,
-            options: Options { grace_secs: ROOT_GRACE_SECS, is_for_all: options.is_for_all },
+            options: Options { grace_secs: ROOT_GRACE_SECS, waits_for_all: options.is_for_all },
             certificate: new.certificate,
             key,
             link,
@@ -372,7 +373,7 @@ fn new_root(
     now_secs: u64,
 ) -> Result<NewRoot, RootError> {
     let random = entropy::source();
-    if let Some(SuppliedRoot { certificate, key }) = &options.brought {
+    if let Some(SuppliedRoot { certificate, key }) = &options.supplied {
         let current_pem = cluster.root_certificate.as_str();
         let key_pem = key.as_ref().map(|key| key.as_str());
         let params = Import { certificate_pem: certificate, key_pem, current_pem, now_secs };

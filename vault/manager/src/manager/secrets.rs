@@ -13,7 +13,7 @@ use coffer_core::name::SecretName;
 use coffer_core::secret::driver::Driver;
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
-use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
+use coffer_core::secret::{Class, Secret, VersionLabel, VersionLimit, VersionRef};
 use coffer_core::state::State;
 use coffer_core::state::command::{
     Action, DestroyVersion, NewObject, NewVersion, Refusal, SecretAction, UpdateObject,
@@ -125,7 +125,8 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let view = self.read().await?;
-            if let Some(outcome) = context.request.and_then(|id| view.state.requests().answer(id)) {
+            if let Some(outcome) = context.request.and_then(|id| view.state.requests().outcome(id))
+            {
                 // This is a retry. Return the original outcome, even if the objects have changed
                 // since.
                 return Changed::of(view.state.index(), outcome.clone());
@@ -179,7 +180,7 @@ impl Manager {
     pub fn is_current(
         &self,
         class: Class,
-        object: &Versioned,
+        object: &Secret,
         value: &Plaintext,
     ) -> Result<bool, ValueError> {
         let current = object.current_version().filter(|_| self.refuse_deleted(object).is_ok());
@@ -191,7 +192,7 @@ impl Manager {
     }
 
     /// Rejects the use of an object's current version if it is deleted.
-    fn refuse_deleted(&self, object: &Versioned) -> Result<(), Refusal> {
+    fn refuse_deleted(&self, object: &Secret) -> Result<(), Refusal> {
         self.consensus.view().state.refuse_deleted(object, object.current(), self.now())
     }
 
@@ -204,7 +205,10 @@ impl Manager {
     ) -> Result<Vec<ObjectId>, CallError> {
         let view = self.read().await?;
         let rights = self.rights(&view.state, context);
-        references.iter().map(|reference| Ok(rights.find_secret(&view.state, class, reference)?.id)).collect()
+        references
+            .iter()
+            .map(|reference| Ok(rights.find_secret(&view.state, class, reference)?.id))
+            .collect()
     }
 
     async fn find_secret(
@@ -230,7 +234,8 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let references: Vec<_> = targets.iter().map(|(reference, _)| reference.as_str()).collect();
         let objects = self.find_values(&context, class, &references).await?;
-        let targets = objects.iter().copied().zip(targets.into_iter().map(|target| target.1)).collect();
+        let targets =
+            objects.iter().copied().zip(targets.into_iter().map(|target| target.1)).collect();
         let action = SecretAction::Activate(class, targets, canary);
         self.change(context, objects, Action::Secret(action)).await
     }

@@ -7,8 +7,8 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::id::{NodeId, ServiceId};
 use coffer_core::limits::TASK_CHANGES_MAX;
 use coffer_core::service::task::TaskState;
-use coffer_core::service::volume::{VolumeReport, refuse_false_volume};
-use coffer_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
+use coffer_core::service::volume::{VolumeReport, validate_volume_label};
+use coffer_core::service::{Service, ServiceSpec, refuse_job_to_service, refuse_stale_pins};
 use coffer_core::state::command::{Action, ServiceAction, TaskChange, UpdateService};
 use coffer_os::entropy;
 
@@ -22,7 +22,7 @@ impl Manager {
         spec: ServiceSpec,
     ) -> Result<Changed, CallError> {
         let spec = spec.checked()?;
-        refuse_false_volume(None, &spec)?;
+        validate_volume_label(None, &spec)?;
         let id = ServiceId::from_entropy(entropy::random());
         self.act_for(context, Action::Service(ServiceAction::Create(id, Box::new(spec)))).await
     }
@@ -37,8 +37,8 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let spec = spec.checked()?;
         let service = self.find_service(&context, reference).await?;
-        refuse_endless_job(&service, &spec)?;
-        refuse_false_volume(Some(&service.spec), &spec)?;
+        refuse_job_to_service(&service, &spec)?;
+        validate_volume_label(Some(&service.spec), &spec)?;
         // Only run this check for callers who may read the service's spec.
         if self.rights_now(context.actor.as_ref()).may(
             Verb::Read,
@@ -118,13 +118,14 @@ impl Manager {
 
     /// Returns the action that stores a node's volume report, or `None` if the report contains
     /// nothing new.
-    pub async fn volume_news(
+    pub async fn volume_report_action(
         &self,
         node: NodeId,
         report: VolumeReport,
     ) -> Result<Option<Action>, CallError> {
         let update = self.read().await?.state.filter_volume_report(node, report);
-        Ok(update.map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
+        Ok(update
+            .map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
     }
 
     /// Applies the action from `volume_news`, if there is one, and returns the volumes whose

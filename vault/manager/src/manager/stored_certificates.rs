@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::health::StoredCertificate;
 use coffer_core::id::ObjectId;
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_core::state::State;
 use coffer_pki::validity::Validity;
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ impl StoredCertificates {
 
     /// Returns the expiry of the certificate in an object's current version as Unix nanoseconds,
     /// or 0 if none is known.
-    pub fn expires_at(&self, class: Class, object: &Versioned) -> i64 {
+    pub fn expires_at(&self, class: Class, object: &Secret) -> i64 {
         let finding = self.0.lock().get(&(class, object.id)).copied();
         let finding = finding.filter(|(version, _)| *version == object.current());
         let secs = finding.map_or(0, |(_, validity)| validity.not_after_secs);

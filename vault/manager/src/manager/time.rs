@@ -49,7 +49,7 @@ impl Manager {
     pub fn fitness(&self) -> Fitness {
         Fitness {
             has_responsive_disk: matches!(self.consensus.disk().state(), DiskState::Responsive),
-            has_free_space: self.space.short().is_none(),
+            has_free_space: self.space.free_if_low().is_none(),
             has_agreed_clock: !self.times().is_outvoted,
         }
     }

@@ -9,8 +9,8 @@ use coffer_core::keys::redact::last_message;
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_os::filter::Filter;
 use coffer_os::simulation;
+use coffer_storage::dir::{Dir, replace};
 use coffer_storage::disk_key::{self, DiskKey};
-use coffer_storage::folder::{Folder, replace};
 use coffer_storage::{home, unlock_copies};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -96,7 +96,7 @@ impl UnlockCommand {
 
     pub(super) async fn decrypt_stored(
         &self,
-        dir: Arc<dyn Folder>,
+        dir: Arc<dyn Dir>,
         version: u32,
     ) -> Result<UnlockKey, UnlockCommandError> {
         match simulation::blocking(move || dir.read(&unlock_copies::name(version))).await? {
@@ -110,7 +110,7 @@ impl UnlockCommand {
     /// Writes a verified copy of the key to a manager's directory.
     pub async fn store(
         &self,
-        dir: Arc<dyn Folder>,
+        dir: Arc<dyn Dir>,
         disk_key::Locked { key, version }: &disk_key::Locked,
     ) -> Result<(), UnlockCommandError> {
         let copy = self.encrypt(key).await?;

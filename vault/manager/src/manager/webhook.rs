@@ -51,7 +51,8 @@ impl Manager {
 
     /// Decrypts the webhook's URL and signing key.
     pub fn open_webhook(&self, cluster: &Cluster) -> Result<Endpoint, ValueError> {
-        Ok(Endpoint::from_plaintext(&self.open_own(cluster, Kind::Webhook)?).ok_or(OpenError)?)
+        Ok(Endpoint::from_plaintext(&self.open_internal(cluster, Kind::Webhook)?)
+            .ok_or(OpenError)?)
     }
 
     /// Makes one attempt to deliver a message. The response's body is never read.

@@ -242,7 +242,7 @@ impl Manager {
             is_replaced: false,
             is_archived: false,
         };
-        state.workload().records.require_room(&record)?;
+        state.workload().records.require_capacity(&record)?;
         self.signing.rates.take(request, profile.per_hour(), now)?;
         // ACME's `notAfter` is the last valid second, whereas a lifetime ends just before it.
         let has_not_after =

@@ -14,7 +14,7 @@ use coffer_core::node::peer_set::MemberList;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_raft::{StartError, Store};
-use coffer_storage::folder::{Folder, RealFolder};
+use coffer_storage::dir::{Dir, RealDir};
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, MarkFile};
 use coffer_storage::node::Membership;
@@ -62,7 +62,7 @@ pub async fn force_new_cluster(
     limits: Limits,
 ) -> Result<(Manager, RecoveredState), ForceNewClusterError> {
     remove_draft(state_dir)?;
-    let result = make(state_dir, unlock, limits.clone()).await;
+    let result = build_draft(state_dir, unlock, limits.clone()).await;
     if result.is_err() {
         remove_draft(state_dir)?;
     }
@@ -75,7 +75,7 @@ pub async fn force_new_cluster(
     let new = state_dir.join(DRAFT);
     let old = state_dir.join(CLUSTER);
     renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
-    RealFolder::open(state_dir)?.flush()?;
+    RealDir::open(state_dir)?.flush()?;
     // After the swap, the draft directory holds the old cluster.
     remove_draft(state_dir)?;
     let manager = Manager::open_with(state_dir, unlock, limits).await?;
@@ -84,7 +84,7 @@ pub async fn force_new_cluster(
     Ok((manager, recovered))
 }
 
-async fn make(
+async fn build_draft(
     state_dir: &Path,
     unlock: Option<&UnlockKey>,
     limits: Limits,
@@ -93,7 +93,7 @@ async fn make(
     if !path.exists() {
         return Err(ForceNewClusterError::NoCluster);
     }
-    let parent_dir = RealFolder::open(state_dir)?;
+    let parent_dir = RealDir::open(state_dir)?;
     let mut files = Files::read(&path, unlock)?;
     let before = files.membership;
     let salvaged = {
@@ -106,9 +106,9 @@ async fn make(
         at: salvaged.at,
         members: salvaged.members.clone(),
     };
-    let draft = parent_dir.folder(DRAFT)?;
+    let draft = parent_dir.subdir(DRAFT)?;
     keep_records(&path, &state_dir.join(DRAFT))?;
-    files.folder = draft;
+    files.dir = draft;
     files.membership = Membership {
         recovery_epoch: next_epoch(before.recovery_epoch, clock::now().secs()),
         ..before
@@ -126,7 +126,7 @@ async fn make(
 fn keep_records(from: &Path, to: &Path) -> io::Result<()> {
     link_all(&from.join(AUDIT), &to.join(AUDIT))?;
     fs::hard_link(from.join(AUDIT_MARK), to.join(AUDIT_MARK))?;
-    for name in unlock_copies::list(&RealFolder::open(from)?)? {
+    for name in unlock_copies::list(&RealDir::open(from)?)? {
         fs::hard_link(from.join(&name), to.join(&name))?;
     }
     // Workers that were offline need the rollovers to verify this manager's current key.
@@ -153,12 +153,12 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
 /// Builds the Raft store for a cluster directory. The store takes its own copy of the keys from
 /// `key_source`, so that they are dropped together with it.
 fn store(files: &Files, key_source: Files, limits: &Limits) -> Result<Store, ForceNewClusterError> {
-    let dir = &files.folder;
+    let dir = &files.dir;
     let context = files.membership.context();
     let disk_key = Arc::new(key_source.disk_key);
     let log_location = |name, mark: &str| -> io::Result<log::LogLocation> {
-        let mark = MarkFile { folder: Arc::clone(dir), name: mark.to_owned() };
-        Ok(log::LogLocation { folder: dir.folder(name)?, mark })
+        let mark = MarkFile { dir: Arc::clone(dir), name: mark.to_owned() };
+        Ok(log::LogLocation { dir: dir.subdir(name)?, mark })
     };
     let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
     let audit = crate::manager::audit::open(dir, &log_key, limits.audit.clone())?;
@@ -169,7 +169,7 @@ fn store(files: &Files, key_source: Files, limits: &Limits) -> Result<Store, For
         log_key,
         log_location: log_location(LOG, LOG_MARK)?,
         log_options: limits.log,
-        snapshot_folder: dir.folder(crate::manager::SNAPSHOTS)?,
+        snapshot_dir: dir.subdir(crate::manager::SNAPSHOTS)?,
         audit,
     })
 }

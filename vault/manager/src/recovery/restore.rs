@@ -15,15 +15,15 @@ use coffer_core::node::Role;
 use coffer_memory::GuardError;
 use coffer_os::{clock, entropy};
 use coffer_raft::adopt;
+use coffer_storage::dir::{Dir, RealDir};
 use coffer_storage::disk_key::DiskKey;
-use coffer_storage::folder::{Folder, RealFolder};
 use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKeys;
 
 use super::backup::Contents;
 use crate::manager::admission::{AdmitError, IssueError};
 use crate::manager::init::{
-    identity_from_external_ca, own_identity, own_member, own_node, remove_draft,
+    generate_identity, identity_from_external_ca, local_member, local_node, remove_draft,
 };
 use crate::manager::{
     CLUSTER, CallError, ClusterInitOptions, DRAFT, Files, Limits, Locked, LockingError, Manager,
@@ -65,22 +65,22 @@ pub async fn restore(
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     remove_draft(state_dir)?;
-    let result = Box::pin(make(state_dir, contents, options, limits)).await;
+    let result = Box::pin(build_cluster(state_dir, contents, options, limits)).await;
     if result.is_err() {
         remove_draft(state_dir)?;
     }
     result
 }
 
-async fn make(
+async fn build_cluster(
     state_dir: &Path,
     contents: Contents,
     options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     let Contents { header, keyring, mut view, .. } = contents;
-    let parent_dir = RealFolder::open(state_dir)?;
-    let dir = parent_dir.folder(DRAFT)?;
+    let parent_dir = RealDir::open(state_dir)?;
+    let dir = parent_dir.subdir(DRAFT)?;
     let membership = Membership {
         cluster: header.cluster,
         node: NodeId::from_entropy(entropy::random()),
@@ -95,21 +95,21 @@ async fn make(
         let key = keyring.key(sealed.epoch).ok_or(OpenError)?;
         let context = Cluster::root_seal_context(cluster.id, signer.generation);
         let root_key = seal::open(key, &context, sealed)?;
-        own_identity(&cluster, root_key.expose(), membership.node)?
+        generate_identity(&cluster, root_key.expose(), membership.node)?
     } else {
         let identity = identity_from_external_ca(&cluster, membership.node).await;
         identity.map_err(RestoreError::Certificate)?
     };
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;
-    let node = own_node(membership, &options, issued, peer.current.pin());
-    let member = own_member(membership, &node);
-    view.state = view.state.alone(node);
+    let node = local_node(membership, &options, issued, peer.current.pin());
+    let member = local_member(membership, &node);
+    view.state = view.state.into_single_node(node);
     let view = adopt(view, member);
     let key = keyring.in_use(view.state.key_in_use());
-    view.write_snapshot(dir.folder(SNAPSHOTS)?, key, membership.cluster)?;
+    view.write_snapshot(dir.subdir(SNAPSHOTS)?, key, membership.cluster)?;
     drop(view);
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let files = Files { folder: dir, disk_key, keyring, membership, credentials, peer };
+    let files = Files { dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().lead().await.map_err(CallError::from)?;

@@ -21,7 +21,7 @@ use coffer_proto::stored::{self, batch_step, login};
 pub(super) use requests::request_from;
 
 use super::common::{sealed_from, sealed_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 pub(super) use trust::{issuer_from, restore_session};
 
 /// Returns the whole policy as snapshot records, including the built-in entries, so that no stored
@@ -31,7 +31,8 @@ pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let identities = policy.identities().map(|identity| Record::Identity(identity_to(identity)));
     let bindings = policy.bindings().map(|binding| Record::Binding(binding_to(binding)));
     let subjects = groups.chain(identities);
-    let requests = policy.requests().map(|request| Record::AccessRequest(requests::request_to(request)));
+    let requests =
+        policy.requests().map(|request| Record::AccessRequest(requests::request_to(request)));
     let index = (policy.index() != 0).then(|| Record::PolicyIndex(policy.index()));
     subjects.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index)
 }
@@ -103,7 +104,10 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
             add_login: change.add_login.map(login_from).transpose()?,
             remove_login: change.remove_login.map(login_from).transpose()?,
             add_token: change.add_token.map(trust::token_from).transpose()?,
-            remove_token: change.remove_token.map(|token| digest(&token).map(TokenDigest)).transpose()?,
+            remove_token: change
+                .remove_token
+                .map(|token| digest(&token).map(TokenDigest))
+                .transpose()?,
         })),
         Stored::Group(change) => PolicyChange::Group {
             name: subject_from(&change.name)?,
@@ -128,9 +132,10 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
         }
         Stored::Logout(key) => PolicyChange::Logout(key_from(&key)?),
         Stored::SetIssuer(issuer) => PolicyChange::SetIssuer(issuer_from(issuer)?),
-        Stored::RemoveIssuer(removal) => {
-            PolicyChange::RemoveIssuer { name: trust::name_from(&removal.name)?, force: removal.force }
-        }
+        Stored::RemoveIssuer(removal) => PolicyChange::RemoveIssuer {
+            name: trust::name_from(&removal.name)?,
+            force: removal.force,
+        },
         Stored::JwtLogin(entry) => PolicyChange::JwtLogin(Box::new(trust::entry_from(entry)?)),
         Stored::TokenLogin(login) => PolicyChange::TokenLogin {
             session: key_from(&login.session)?,
@@ -190,9 +195,10 @@ fn identity_to(identity: &Identity) -> stored::Identity {
         logins: identity.logins.iter().map(login_to).collect(),
         tokens: identity.tokens.iter().map(trust::token_to).collect(),
         sessions: identity.sessions.iter().map(|session| session_to(identity, session)).collect(),
-        invitation: identity
-            .invitation
-            .map(|invitation| stored::Invitation { code: invitation.code.0.to_vec(), until: invitation.until.nanos() }),
+        invitation: identity.invitation.map(|invitation| stored::Invitation {
+            code: invitation.code.0.to_vec(),
+            until: invitation.until.nanos(),
+        }),
         until: end_to(identity.until),
         is_suspended: identity.is_suspended,
     }
@@ -229,15 +235,18 @@ fn session_to(identity: &Identity, session: &Session) -> stored::Session {
     let groups = session.groups.iter().map(ToString::to_string).collect();
     let lease = session.lease.map(leases::lease_to);
     let mut stored = stored::Session { key, until, groups, lease, ..stored::Session::default() };
-    let to_index = |position: Option<usize>| position.and_then(|position| u32::try_from(position).ok());
-    match &session.by {
+    let to_index =
+        |position: Option<usize>| position.and_then(|position| u32::try_from(position).ok());
+    match &session.origin {
         SessionOrigin::SshKey(key) => stored.by = key.0.to_vec(),
         SessionOrigin::Jwt(jwt) => {
-            let is_origin = |login: &Login| matches!(login, Login::Jwt(candidate) if candidate == jwt);
+            let is_origin =
+                |login: &Login| matches!(login, Login::Jwt(candidate) if candidate == jwt);
             stored.jwt = to_index(identity.logins.iter().position(is_origin));
         }
         SessionOrigin::Token(token_digest) => {
-            stored.token = to_index(identity.tokens.iter().position(|token| token.digest == *token_digest));
+            stored.token =
+                to_index(identity.tokens.iter().position(|token| token.digest == *token_digest));
         }
     }
     stored
@@ -246,15 +255,16 @@ fn session_to(identity: &Identity, session: &Session) -> stored::Session {
 fn session_from(identity: &Identity, session: &stored::Session) -> Result<Session, CodecError> {
     let to_index = |position: u32| usize::try_from(position).unwrap_or(usize::MAX);
     let login = session.jwt.and_then(|position| identity.logins.iter().nth(to_index(position)));
-    let origin = match (login, session.token.and_then(|position| identity.tokens.get(to_index(position)))) {
-        (Some(Login::Jwt(login)), _) => SessionOrigin::Jwt(login.clone()),
-        (_, Some(token)) => SessionOrigin::Token(token.digest),
-        _ => SessionOrigin::SshKey(Fingerprint(digest(&session.by)?)),
-    };
+    let origin =
+        match (login, session.token.and_then(|position| identity.tokens.get(to_index(position)))) {
+            (Some(Login::Jwt(login)), _) => SessionOrigin::Jwt(login.clone()),
+            (_, Some(token)) => SessionOrigin::Token(token.digest),
+            _ => SessionOrigin::SshKey(Fingerprint(digest(&session.by)?)),
+        };
     let key = key_from(&session.key)?;
     let until = Timestamp::from_nanos(session.until);
     let lease = session.lease.as_ref().map(leases::lease_from).transpose()?;
-    Ok(Session { key, by: origin, until, lease, groups: subjects_from(&session.groups)? })
+    Ok(Session { key, origin, until, lease, groups: subjects_from(&session.groups)? })
 }
 
 fn login_to(login: &Login) -> stored::Login {
@@ -280,7 +290,7 @@ pub(super) fn api_root_to(root: &ApiRoot) -> stored::ApiRoot {
     stored::ApiRoot {
         certificate: root.certificate.clone(),
         key: Some(sealed_to(&root.key)),
-        is_known_to_former_manager: root.is_known_to_former_manager,
+        is_known_to_former_manager: root.is_exposed,
     }
 }
 
@@ -292,11 +302,11 @@ pub(super) fn set_api_root_to(root: &ApiRoot, replaces: bool) -> stored::command
 }
 
 pub(super) fn api_root_from(root: Option<stored::ApiRoot>) -> Result<ApiRoot, CodecError> {
-    let root = needed("API root", root)?;
+    let root = required("API root", root)?;
     Ok(ApiRoot {
         certificate: root.certificate,
         key: sealed_from(root.key)?,
-        is_known_to_former_manager: root.is_known_to_former_manager,
+        is_exposed: root.is_known_to_former_manager,
     })
 }
 

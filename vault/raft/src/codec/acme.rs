@@ -18,7 +18,7 @@ use coffer_proto::stored::acme_part::Part;
 
 use super::common::{sealed_from, sealed_to};
 use super::workload::{record_from, record_to, serial_from, serial_to, valid};
-use super::{CodecError, access, needed};
+use super::{CodecError, access, required};
 
 pub(super) fn action_to(action: &AcmeAction) -> stored::AcmeAction {
     let action = match action {
@@ -48,7 +48,7 @@ pub(super) fn action_to(action: &AcmeAction) -> stored::AcmeAction {
 pub(super) fn action_from(action: stored::AcmeAction) -> Result<AcmeAction, CodecError> {
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::CreateKey(new_key) => AcmeAction::CreateKey {
-            key: Box::new(key_from(needed("key", new_key.key)?)?),
+            key: Box::new(key_from(required("key", new_key.key)?)?),
             secret: sealed_from(new_key.secret)?,
             salt: ObjectId::parse(&new_key.salt)?,
         },
@@ -61,7 +61,7 @@ pub(super) fn action_from(action: stored::AcmeAction) -> Result<AcmeAction, Code
         Stored::Client(change) => AcmeAction::Client(Box::new(ClientChange {
             account: ObjectId::parse(&change.account)?,
             signer: access::key_from(&change.signer)?,
-            nonce: nonce_from(needed("nonce", change.nonce)?),
+            nonce: nonce_from(required("nonce", change.nonce)?),
             at: Timestamp::from_nanos(change.at),
             client: change.client,
             step: step_from(change.step.ok_or(CodecError::UnknownAction)?)?,
@@ -103,7 +103,7 @@ fn step_from(step: Step) -> Result<ClientStep, CodecError> {
     Ok(match step {
         Step::Register(account) => ClientStep::Register {
             external_key: ObjectId::parse(&account.external_key)?,
-            key: public_from(needed("key", account.key)?)?,
+            key: public_from(required("key", account.key)?)?,
             contacts: account.contacts,
         },
         Step::SetContacts(account) => ClientStep::SetContacts(account.contacts),
@@ -116,7 +116,7 @@ fn step_from(step: Step) -> Result<ClientStep, CodecError> {
         ),
         Step::Finalize(certificate) => ClientStep::Finalize {
             order: ObjectId::parse(&certificate.order)?,
-            record: Box::new(record_from(needed("record", certificate.record)?)?),
+            record: Box::new(record_from(required("record", certificate.record)?)?),
             chain: certificate.chain,
         },
     })
@@ -163,7 +163,7 @@ pub(super) fn restore(part: stored::AcmePart, acme: &mut Acme) -> Result<(), Cod
             acme.put_account(Account {
                 id: ObjectId::parse(&account.id)?,
                 external_key: ObjectId::parse(&account.external_key)?,
-                key: public_from(needed("key", account.key)?)?,
+                key: public_from(required("key", account.key)?)?,
                 contacts: account.contacts,
                 is_deactivated: account.is_deactivated,
                 expiry_secs: account.expiry_secs,
@@ -213,7 +213,7 @@ fn key_from(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
             uses_max: key.uses_max,
         },
         creator: name
-            .map(|name| needed("creator", id).map(|id| Creator { name, id }))
+            .map(|name| required("creator", id).map(|id| Creator { name, id }))
             .transpose()?,
         uses: key.uses,
         expiry_secs: key.expiry_secs,

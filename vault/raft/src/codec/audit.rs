@@ -129,11 +129,15 @@ mod tests {
         let timestamp = Timestamp::from_nanos(9);
         let head = Head { number: 5, digest: [2; 32] };
         let chain = Chain { first: 3, first_at: timestamp, head, broken_at: 4 };
-        let finding = |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at: timestamp };
+        let finding =
+            |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at: timestamp };
         let heads = Heads {
             key: None,
-            managers: [(node, PublishedHeads { raft_id: 6, at: timestamp, keep_secs: 7, chains: [chain; 3] })]
-                .into(),
+            managers: [(
+                node,
+                PublishedHeads { raft_id: 6, at: timestamp, keep_secs: 7, chains: [chain; 3] },
+            )]
+            .into(),
             findings: [Loss::Cut(1), Loss::Rewritten(2), Loss::Dropped(3)].map(finding).into(),
         };
         let stored = heads_to(&heads).unwrap();

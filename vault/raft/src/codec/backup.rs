@@ -105,7 +105,7 @@ pub(super) fn set_from(command: stored::SetBackups) -> Result<BackupChange, Code
     Ok(BackupChange::Set(command.schedule.map(schedule_from).transpose()?))
 }
 
-pub(super) fn ask_from(node: &str) -> Result<BackupChange, CodecError> {
+pub(super) fn request_from(node: &str) -> Result<BackupChange, CodecError> {
     Ok(BackupChange::Request(NodeId::parse(node)?))
 }
 

@@ -29,11 +29,11 @@ use super::common::{
     versions_from, versions_to,
 };
 use super::new_value::{new_object_from, new_object_to, new_version_from, new_version_to};
-use super::node::{self, needed_node, node_from, node_to};
+use super::node::{self, node_from, node_to, required_node};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, acme, audit, backup, consul_kv, delivery, digest_from, digest_to, kv,
-    level_from, level_to, needed, registration, root, rotation, seat, service, token, trash,
+    level_from, level_to, registration, required, root, rotation, seat, service, token, trash,
     webhook, workload,
 };
 
@@ -152,7 +152,9 @@ fn secret_action_to(action: &SecretAction) -> Stored {
         SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::action_to(action)),
         SecretAction::Kv(action) => Stored::Kv(kv::action_to(action)),
         SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
-        SecretAction::DestroyVersion(class, destroy) => Stored::DestroyVersion(destroy_to(*class, destroy)),
+        SecretAction::DestroyVersion(class, destroy) => {
+            Stored::DestroyVersion(destroy_to(*class, destroy))
+        }
         SecretAction::Update(class, update) => Stored::Update(update_to(*class, update)),
         SecretAction::Read(versions) => Stored::Read(versions_to(versions)),
     }
@@ -171,7 +173,9 @@ fn service_action_to(action: &ServiceAction) -> Stored {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
-        ServiceAction::Registration(action) => Stored::Registration(registration::action_to(action)),
+        ServiceAction::Registration(action) => {
+            Stored::Registration(registration::action_to(action))
+        }
         ServiceAction::ReportVolumes(id, report) => {
             Stored::ReportVolumes(delivery::volumes_to(*id, report))
         }
@@ -184,16 +188,22 @@ fn node_action_to(action: &NodeAction) -> Stored {
         NodeAction::Renew(id, issued, proven) => node::renewal_to(*id, issued, *proven),
         NodeAction::RetireOldKeys(id, pin) => Stored::RetireOldKeys(node::proven_to(*id, *pin)),
         NodeAction::DescribeManager(id, description) => {
-            Stored::DescribeManager(node::place_to(*id, description))
+            Stored::DescribeManager(node::manager_description_to(*id, description))
         }
-        NodeAction::Describe(id, description) => Stored::DescribeNode(node::description_to(*id, description)),
+        NodeAction::Describe(id, description) => {
+            Stored::DescribeNode(node::description_to(*id, description))
+        }
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
             Stored::Reenroll(node::reenroll_to(*id, *until_secs))
         }
-        NodeAction::ChangeSeat(id, raft_id, step) => Stored::ChangeSeat(seat::change_to(*id, *raft_id, *step)),
+        NodeAction::ChangeSeat(id, raft_id, step) => {
+            Stored::ChangeSeat(seat::change_to(*id, *raft_id, *step))
+        }
         NodeAction::Update(update) => Stored::UpdateNode(node::update_to(update)),
-        NodeAction::Confirm(id, attributes) => Stored::ConfirmNode(node::confirmation_to(*id, attributes)),
+        NodeAction::Confirm(id, attributes) => {
+            Stored::ConfirmNode(node::confirmation_to(*id, attributes))
+        }
         NodeAction::Remove(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
         NodeAction::Report(reports) => Stored::ReportNodes(node::reports_to(reports)),
     }
@@ -244,7 +254,7 @@ fn rollback_to(class: Class, ids: &[ObjectId]) -> stored::Rollback {
 }
 
 fn rollback_from(rollback: stored::Rollback) -> Result<Action, CodecError> {
-    let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
+    let ids = decode_all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
     Ok(Action::Secret(SecretAction::Rollback(class_from(rollback.class)?, ids)))
 }
 
@@ -275,7 +285,7 @@ fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
     };
     Ok(Action::Secret(SecretAction::Activate(
         class_from(activate.class)?,
-        all(activate.targets, convert)?,
+        decode_all(activate.targets, convert)?,
         super::common::canary_from(activate.canary)?,
     )))
 }
@@ -306,7 +316,10 @@ fn autolock_to(key: Option<&Sealed>) -> stored::SetAutolock {
 }
 
 /// Decodes a command. Fails if it requires a feature level higher than `supported`.
-pub(crate) fn from_stored(command: stored::Command, supported: Level) -> Result<Command, CodecError> {
+pub(crate) fn from_stored(
+    command: stored::Command,
+    supported: Level,
+) -> Result<Command, CodecError> {
     let raised_by = match &command.action {
         Some(Stored::RaiseLevel(raise)) => raise.version.as_str(),
         _ => "",
@@ -326,24 +339,25 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
     Ok(match action {
         Stored::CreateCluster(initial) => {
             Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
-                cluster: cluster_from(needed("cluster", initial.cluster)?)?,
-                node: needed_node(initial.node)?,
+                cluster: cluster_from(required("cluster", initial.cluster)?)?,
+                node: required_node(initial.node)?,
             })))
         }
         Stored::Create(creation) => Action::Secret(SecretAction::Create(
             class_from(creation.class)?,
-            all(creation.values, new_object_from)?,
+            decode_all(creation.values, new_object_from)?,
         )),
-        Stored::Remove(removal) => {
-            Action::Secret(SecretAction::Remove(class_from(removal.class)?, ObjectId::parse(&removal.id)?))
-        }
+        Stored::Remove(removal) => Action::Secret(SecretAction::Remove(
+            class_from(removal.class)?,
+            ObjectId::parse(&removal.id)?,
+        )),
         Stored::PurgeSecret(id) => Action::Secret(SecretAction::Purge(ObjectId::parse(&id)?)),
         Stored::ChangeTrash(change) => Action::Secret(trash::change_from(change)?),
         Stored::RenameSecret(rename) => Action::Secret(trash::rename_from(&rename)?),
         Stored::CopySecret(copy) => Action::Secret(trash::copy_from(copy)?),
         Stored::Rotate(rotation) => Action::Secret(SecretAction::Rotate(
             class_from(rotation.class)?,
-            all(rotation.versions, new_version_from)?,
+            decode_all(rotation.versions, new_version_from)?,
         )),
         Stored::Acme(action) => Action::Acme(acme::action_from(action)?),
         Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
@@ -366,11 +380,14 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
         Stored::RollbackService(rollback) => service::rollback_from(rollback)?,
         Stored::RemoveService(id) => Action::Service(ServiceAction::Remove(ServiceId::parse(&id)?)),
         Stored::ChangeTasks(changes) => {
-            Action::Service(ServiceAction::ChangeTasks(all(changes.changes, change_from)?))
+            Action::Service(ServiceAction::ChangeTasks(decode_all(changes.changes, change_from)?))
         }
         Stored::ReportTasks(reports) => {
             let node = NodeId::parse(&reports.node)?;
-            Action::Service(ServiceAction::ReportTasks(node, all(reports.reports, report_from)?))
+            Action::Service(ServiceAction::ReportTasks(
+                node,
+                decode_all(reports.reports, report_from)?,
+            ))
         }
         Stored::Registration(action) => registration::action_from(action)?,
         Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
@@ -378,7 +395,7 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
         Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(use_key_from(key)?)),
         Stored::DropEpochsBefore(epoch) => Action::Keys(KeysAction::DropEpochsBefore(Epoch(epoch))),
         Stored::Reseal(reseal) => {
-            Action::Keys(KeysAction::Reseal(all(reseal.values, resealed_from)?))
+            Action::Keys(KeysAction::Reseal(decode_all(reseal.values, resealed_from)?))
         }
         Stored::RaiseLevel(raise) => {
             let level = level_from(raise.level, &raise.version, supported)?;
@@ -387,12 +404,13 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
         Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(node_from(node)?))),
         Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
         Stored::RetireOldKeys(proven) => node::proven_from(&proven)?,
-        Stored::DescribeManager(description) => node::place_from(description)?,
+        Stored::DescribeManager(description) => node::manager_description_from(description)?,
         Stored::DescribeNode(description) => node::description_from(description)?,
         Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
-        Stored::Reenroll(reenrollment) => {
-            Action::Node(NodeAction::Reenroll(NodeId::parse(&reenrollment.id)?, reenrollment.until_secs))
-        }
+        Stored::Reenroll(reenrollment) => Action::Node(NodeAction::Reenroll(
+            NodeId::parse(&reenrollment.id)?,
+            reenrollment.until_secs,
+        )),
         Stored::ChangeSeat(change) => seat::change_from(change)?,
         Stored::UpdateNode(update) => Action::Node(NodeAction::Update(node::update_from(update)?)),
         Stored::ConfirmNode(confirmation) => node::confirmation_from(confirmation)?,
@@ -403,7 +421,7 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
             Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
         }
         Stored::ReportNodes(reports) => {
-            Action::Node(NodeAction::Report(all(reports.nodes, node::report_from)?))
+            Action::Node(NodeAction::Report(decode_all(reports.nodes, node::report_from)?))
         }
         Stored::RotateToken(rotation) => Action::Cluster(ClusterAction::RotateToken(
             role_from(rotation.role)?,
@@ -415,7 +433,9 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
         Stored::RevokeToken(id) => {
             Action::Cluster(ClusterAction::RevokeToken(TokenId::parse(&id)?))
         }
-        Stored::SetAutolock(change) => Action::Keys(KeysAction::SetAutolock(autolock_from(change)?)),
+        Stored::SetAutolock(change) => {
+            Action::Keys(KeysAction::SetAutolock(autolock_from(change)?))
+        }
         Stored::RotateUnlockKey(key) => {
             Action::Keys(KeysAction::RotateUnlockKey(sealed_from(Some(key))?))
         }
@@ -427,9 +447,11 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
         }
         Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
         Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
-        Stored::SetBackups(change) => Action::Cluster(ClusterAction::Backup(backup::set_from(change)?)),
+        Stored::SetBackups(change) => {
+            Action::Cluster(ClusterAction::Backup(backup::set_from(change)?))
+        }
         Stored::RequestBackup(node) => {
-            Action::Cluster(ClusterAction::Backup(backup::ask_from(&node)?))
+            Action::Cluster(ClusterAction::Backup(backup::request_from(&node)?))
         }
         Stored::ReportBackup(report) => {
             Action::Cluster(ClusterAction::Backup(backup::report_from(report)?))
@@ -441,10 +463,13 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
         }
         Stored::SetTimeBack(to) => TimeChange::SetBack(Timestamp::from_nanos(to)).into(),
         Stored::EndHold(_) => TimeChange::EndHold.into(),
-        Stored::Webhook(change) => Action::Cluster(ClusterAction::Webhook(webhook::change_from(change)?)),
-        Stored::SetApiRoot(change) => {
-            Action::Cluster(ClusterAction::SetApiRoot(access::api_root_from(change.root)?, change.replaces))
+        Stored::Webhook(change) => {
+            Action::Cluster(ClusterAction::Webhook(webhook::change_from(change)?))
         }
+        Stored::SetApiRoot(change) => Action::Cluster(ClusterAction::SetApiRoot(
+            access::api_root_from(change.root)?,
+            change.replaces,
+        )),
         Stored::Read(versions) => Action::Secret(SecretAction::Read(versions_from(versions)?)),
     })
 }
@@ -460,7 +485,7 @@ fn destroy_from(destroy: stored::DestroyVersion) -> Result<Action, CodecError> {
 }
 
 /// Decodes every item, stopping at the first error.
-fn all<S, T>(
+fn decode_all<S, T>(
     stored: Vec<S>,
     decode: impl Fn(S) -> Result<T, CodecError>,
 ) -> Result<Vec<T>, CodecError> {
@@ -494,7 +519,7 @@ fn update_from(update: stored::Update) -> Result<UpdateObject, CodecError> {
 
 fn resealed_to(value: &Resealed) -> stored::Resealed {
     use stored::resealed::What;
-    let location = match value.what {
+    let location = match value.location {
         SealedAt::Version(class, id, number) => {
             let class = class_to(class);
             let id = id.to_string();
@@ -510,17 +535,20 @@ fn resealed_to(value: &Resealed) -> stored::Resealed {
 fn resealed_from(value: stored::Resealed) -> Result<Resealed, CodecError> {
     use stored::resealed::What;
     let location = match value.what.ok_or(CodecError::UnknownAction)? {
-        What::Version(version) => {
-            SealedAt::Version(class_from(version.class)?, ObjectId::parse(&version.id)?, version.number)
-        }
+        What::Version(version) => SealedAt::Version(
+            class_from(version.class)?,
+            ObjectId::parse(&version.id)?,
+            version.number,
+        ),
         What::Root(generation) => SealedAt::Root(Generation(generation)),
         What::Workload(id) => SealedAt::Workload(ObjectId::parse(&id)?),
         What::Own(number) => {
-            let kind = Kind::OWN.into_iter().find(|kind| u32::from(kind.number()) == number);
+            let kind =
+                Kind::IN_CLUSTER_RECORD.into_iter().find(|kind| u32::from(kind.number()) == number);
             SealedAt::Own(kind.ok_or(CodecError::Range { field: "kind" })?)
         }
     };
-    Ok(Resealed { what: location, sealed: sealed_from(value.sealed)? })
+    Ok(Resealed { location, sealed: sealed_from(value.sealed)? })
 }
 
 fn request_from(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
@@ -542,7 +570,7 @@ fn change_to(change: &TaskChange) -> stored::TaskChange {
         TaskChange::Forget(id) => Change::Forget(id.to_string()),
         TaskChange::Orphan(id) => Change::Orphan(id.to_string()),
         TaskChange::UpdateTransition(id, since, transition) => {
-            Change::Turn(service::turn_to(*id, *since, *transition))
+            Change::Turn(service::transition_to(*id, *since, *transition))
         }
     };
     stored::TaskChange { change: Some(change) }
@@ -558,7 +586,7 @@ fn change_from(change: stored::TaskChange) -> Result<TaskChange, CodecError> {
         Change::EndDrain(id) => TaskChange::EndDrain(TaskId::parse(&id)?),
         Change::Forget(id) => TaskChange::Forget(TaskId::parse(&id)?),
         Change::Orphan(id) => TaskChange::Orphan(TaskId::parse(&id)?),
-        Change::Turn(transition) => service::turn_from(transition)?,
+        Change::Turn(transition) => service::transition_from(transition)?,
     })
 }
 
@@ -572,7 +600,7 @@ fn report_to(report: &TaskReport) -> stored::TaskReport {
 }
 
 fn report_from(report: stored::TaskReport) -> Result<TaskReport, CodecError> {
-    let status = status_from(needed("status", report.status)?)?;
+    let status = status_from(required("status", report.status)?)?;
     let seen = report.held.as_ref().map_or(0, |held| held.seen);
     let held = report.held.map(|held| held_from(held.versions)).transpose()?;
     Ok(TaskReport { task: TaskId::parse(&report.id)?, status, held, seen })

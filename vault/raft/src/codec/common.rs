@@ -12,7 +12,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use prost::bytes::Bytes;
 
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 pub(super) fn meta_to(meta: Meta) -> stored::Meta {
     stored::Meta {
@@ -23,7 +23,7 @@ pub(super) fn meta_to(meta: Meta) -> stored::Meta {
 }
 
 pub(super) fn meta_from(meta: Option<stored::Meta>) -> Result<Meta, CodecError> {
-    let meta = needed("meta", meta)?;
+    let meta = required("meta", meta)?;
     Ok(Meta {
         version_index: meta.version_index,
         created_at: Timestamp::from_nanos(meta.created_at),
@@ -40,7 +40,7 @@ pub(super) fn sealed_to(sealed: &Sealed) -> stored::Sealed {
 }
 
 pub(super) fn sealed_from(sealed: Option<stored::Sealed>) -> Result<Sealed, CodecError> {
-    let sealed = needed("sealed value", sealed)?;
+    let sealed = required("sealed value", sealed)?;
     let nonce = sealed.nonce.as_slice().try_into();
     let nonce = nonce.map_err(|_| CodecError::Range { field: "nonce" })?;
     Ok(Sealed { epoch: Epoch(sealed.epoch), nonce, text: sealed.text.as_ref().into() })
@@ -131,5 +131,9 @@ pub(super) fn versions_to(versions: &[(ObjectId, u32)]) -> stored::Rotated {
 }
 
 pub(super) fn versions_from(rotated: stored::Rotated) -> Result<Vec<(ObjectId, u32)>, CodecError> {
-    rotated.versions.into_iter().map(|version| Ok((ObjectId::parse(&version.id)?, version.number))).collect()
+    rotated
+        .versions
+        .into_iter()
+        .map(|version| Ok((ObjectId::parse(&version.id)?, version.number)))
+        .collect()
 }

@@ -3,17 +3,15 @@
 
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
-use coffer_core::service::volume::{
-    VolumeReport,
-};
+use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::RolledBack;
 use coffer_core::time::Timestamp;
-use coffer_proto::stored::canary_outcome::Result as StoredResult;
 use coffer_proto::stored;
+use coffer_proto::stored::canary_outcome::Result as StoredResult;
 use coffer_service_spec::volume_report::{report_from, report_to};
 
 use super::common::{class_from, class_to, versions_from, versions_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 pub(super) fn decision_to(decision: &Decision) -> stored::EndCanary {
     stored::EndCanary {
@@ -26,7 +24,7 @@ pub(super) fn decision_to(decision: &Decision) -> stored::EndCanary {
 pub(super) fn decision_from(decision: stored::EndCanary) -> Result<Box<Decision>, CodecError> {
     Ok(Box::new(Decision {
         class: class_from(decision.class)?,
-        targets: versions_from(needed("targets", decision.targets)?)?,
+        targets: versions_from(required("targets", decision.targets)?)?,
         failure: decision.failure.map(failure_from),
     }))
 }
@@ -58,7 +56,7 @@ pub(super) fn canary_to(id: ObjectId, outcome: &CanaryOutcome) -> stored::Canary
 pub(super) fn canary_from(
     outcome: stored::CanaryOutcome,
 ) -> Result<(ObjectId, CanaryOutcome), CodecError> {
-    let result = match needed("result", outcome.result)? {
+    let result = match required("result", outcome.result)? {
         StoredResult::Passed(_) => CanaryResult::Passed,
         StoredResult::Failed(failure) => CanaryResult::Failed(failure_from(failure)),
         StoredResult::Aborted(_) => CanaryResult::Aborted,
@@ -80,7 +78,9 @@ pub(super) fn rolled_back_to(steps: &[RolledBack]) -> stored::RolledBack {
     stored::RolledBack { steps: steps.iter().map(step).collect() }
 }
 
-pub(super) fn rolled_back_from(rolled_back: stored::RolledBack) -> Result<Vec<RolledBack>, CodecError> {
+pub(super) fn rolled_back_from(
+    rolled_back: stored::RolledBack,
+) -> Result<Vec<RolledBack>, CodecError> {
     let step = |stored::RolledBackOne { id, from, to, was_canary }| {
         Ok(RolledBack { id: ObjectId::parse(&id)?, from, to, was_canary })
     };
@@ -91,6 +91,8 @@ pub(super) fn volumes_to(node: NodeId, report: &VolumeReport) -> stored::NodeVol
     stored::NodeVolumes { node: node.to_string(), report: Some(report_to(report)) }
 }
 
-pub(super) fn volumes_from(volumes: stored::NodeVolumes) -> Result<(NodeId, VolumeReport), CodecError> {
-    Ok((NodeId::parse(&volumes.node)?, report_from(needed("report", volumes.report)?)?))
+pub(super) fn volumes_from(
+    volumes: stored::NodeVolumes,
+) -> Result<(NodeId, VolumeReport), CodecError> {
+    Ok((NodeId::parse(&volumes.node)?, report_from(required("report", volumes.report)?)?))
 }

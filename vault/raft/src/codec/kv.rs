@@ -20,7 +20,7 @@ use coffer_proto::stored::kv_action::Action as Stored;
 use super::common::{sealed_from, sealed_to};
 use super::new_value::form_from;
 use super::rotation::{rotation_from, rotation_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
     let (key, action) = match action {
@@ -52,7 +52,8 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
             (Some(key), variant(stored::KvNumbers { numbers: numbers.clone() }))
         }
         KvAction::Configure(key, rules, labels) => {
-            let labels = labels.as_ref().map(|labels| stored::Labels { labels: labels.as_map().clone() });
+            let labels =
+                labels.as_ref().map(|labels| stored::Labels { labels: labels.as_map().clone() });
             (
                 Some(key),
                 Stored::Configure(stored::KvConfigure { rules: Some(change_to(*rules)), labels }),
@@ -85,7 +86,7 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
 
 pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecError> {
     let key = || {
-        let stored::KvKey { name, id, seen } = needed("key", action.key)?;
+        let stored::KvKey { name, id, seen } = required("key", action.key)?;
         Ok::<_, CodecError>(Key {
             name: SecretName::parse(&name)?,
             id: ObjectId::parse(&id)?,
@@ -139,7 +140,8 @@ fn change_to(change: RulesChange) -> stored::KvRulesChange {
 }
 
 fn change_from(change: Option<stored::KvRulesChange>) -> Result<RulesChange, CodecError> {
-    let stored::KvRulesChange { limit, cas_required, delete_after_secs } = needed("rules", change)?;
+    let stored::KvRulesChange { limit, cas_required, delete_after_secs } =
+        required("rules", change)?;
     let limit = limit.map(VersionLimit::from_setting).transpose()?;
     Ok(RulesChange { limit, cas_required, delete_after_secs })
 }

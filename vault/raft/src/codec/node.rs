@@ -14,7 +14,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 
 use super::common::{meta_from, meta_to, pin_from, role_from, role_to, sealed_to};
-use super::{CodecError, level_to, needed, root, seat};
+use super::{CodecError, level_to, required, root, seat};
 
 fn availability_to(availability: Availability) -> u32 {
     match availability {
@@ -88,19 +88,25 @@ fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError>
 }
 
 fn confirmed_to(attributes: &ConfirmedAttributes) -> stored::Confirmed {
-    stored::Confirmed { hostname: attributes.hostname.clone(), labels: attributes.labels.as_map().clone() }
+    stored::Confirmed {
+        hostname: attributes.hostname.clone(),
+        labels: attributes.labels.as_map().clone(),
+    }
 }
 
 fn confirmed_from(attributes: stored::Confirmed) -> Result<ConfirmedAttributes, CodecError> {
-    Ok(ConfirmedAttributes { hostname: attributes.hostname, labels: Labels::parse(attributes.labels)? })
+    Ok(ConfirmedAttributes {
+        hostname: attributes.hostname,
+        labels: Labels::parse(attributes.labels)?,
+    })
 }
 
 pub(super) fn confirmation_to(id: NodeId, attributes: &ConfirmedAttributes) -> stored::ConfirmNode {
-    stored::ConfirmNode { id: id.to_string(), known: Some(confirmed_to(attributes)) }
+    stored::ConfirmNode { id: id.to_string(), attributes: Some(confirmed_to(attributes)) }
 }
 
 pub(super) fn confirmation_from(confirmation: stored::ConfirmNode) -> Result<Action, CodecError> {
-    let attributes = confirmed_from(needed("confirmation", confirmation.known)?)?;
+    let attributes = confirmed_from(required("confirmation", confirmation.attributes)?)?;
     Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&confirmation.id)?, attributes)))
 }
 
@@ -211,7 +217,10 @@ pub(super) fn proven_from(proven: &stored::RetireOldKeys) -> Result<Action, Code
     Ok(Action::Node(NodeAction::RetireOldKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
 }
 
-pub(super) fn place_to(id: NodeId, description: &ManagerDescription) -> stored::DescribeManager {
+pub(super) fn manager_description_to(
+    id: NodeId,
+    description: &ManagerDescription,
+) -> stored::DescribeManager {
     let ManagerDescription { addr, hostname, engine_version, level, machine } = description.clone();
     let level = level_to(level);
     let machine = machine.as_ref().and_then(machine_to);
@@ -222,8 +231,11 @@ pub(super) fn reenroll_to(id: NodeId, until_secs: u64) -> stored::Reenroll {
     stored::Reenroll { id: id.to_string(), until_secs }
 }
 
-pub(super) fn place_from(description: stored::DescribeManager) -> Result<Action, CodecError> {
-    let stored::DescribeManager { id, addr, hostname, engine_version, level, machine } = description;
+pub(super) fn manager_description_from(
+    description: stored::DescribeManager,
+) -> Result<Action, CodecError> {
+    let stored::DescribeManager { id, addr, hostname, engine_version, level, machine } =
+        description;
     let machine = machine.map(|machine| machine_from(Some(machine))).transpose()?;
     let level = advertised(level);
     let description = ManagerDescription { addr, hostname, engine_version, level, machine };
@@ -272,6 +284,6 @@ pub(crate) fn report_from(report: stored::NodeReport) -> Result<(NodeId, NodeSta
     Ok((NodeId::parse(&report.id)?, status_from(report.status)?))
 }
 
-pub(super) fn needed_node(node: Option<stored::Node>) -> Result<Node, CodecError> {
-    node_from(needed("node", node)?)
+pub(super) fn required_node(node: Option<stored::Node>) -> Result<Node, CodecError> {
+    node_from(required("node", node)?)
 }

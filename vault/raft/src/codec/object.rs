@@ -11,7 +11,7 @@ use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
 use coffer_core::keys::seal::Epoch;
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::secret::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
+use coffer_core::secret::{Class, Move, Secret, Version, VersionLabel, VersionLimit};
 use coffer_core::service::Reserved;
 use coffer_core::service::task::{Claim, Task};
 use coffer_core::state::command::outcome_cache::RequestId;
@@ -34,7 +34,7 @@ use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
     CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
-    level_to, needed, registration, root, token, trash, webhook, workload,
+    level_to, registration, required, root, token, trash, webhook, workload,
 };
 
 /// Returns the objects in `state` as snapshot records.
@@ -62,7 +62,8 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let drivers = state.drivers();
     let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
     let canaries = state.canary_outcomes();
-    let canaries = canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::canary_to(id, outcome)));
+    let canaries =
+        canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::canary_to(id, outcome)));
     let authors = state.canary_authors().map(|(id, subject)| {
         Record::CanaryAuthor(stored::CanaryAuthor {
             id: id.to_string(),
@@ -82,7 +83,8 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let records = records.chain(workload::parts_of(state.workload()).map(Record::Workload));
     let records = records.chain(acme::parts_of(state.acme()).map(Record::Acme));
     let records = records.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
-    let instances = state.registrations().iter().map(|registration| registration::record_to(registration));
+    let instances =
+        state.registrations().iter().map(|registration| registration::record_to(registration));
     let records = records.chain(instances.map(Record::Registration));
     let records = records.chain(state.time_history().gaps.iter().flat_map(|gap| {
         let expiries =
@@ -113,7 +115,7 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
         index: state.index(),
         epoch: state.epoch().0,
         catalog_index: state.catalog_index(),
-        wanted_epoch: state.wanted_epoch().0,
+        requested_epoch: state.requested_epoch().0,
         oldest_epoch: state.oldest_epoch().0,
         key_deletion_index: state.key_deletion_index(),
         key_digest: digest_to(state.key_in_use().1),
@@ -165,7 +167,9 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.volume_report(node, report);
         }
         Record::Service(service) => state.service(service_from(service)?),
-        Record::Registration(registration) => state.registration(registration::record_from(registration)?),
+        Record::Registration(registration) => {
+            state.registration(registration::record_from(registration)?)
+        }
         Record::Task(task) => state.task(task_from(task)?),
         Record::Request(request) => {
             let id = request.id.as_slice().try_into();
@@ -180,7 +184,9 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Binding(binding) => state.policy().put_binding(access::binding_from(binding)?),
         Record::Issuer(issuer) => state.policy().put_issuer(access::issuer_from(issuer)?),
         Record::ProgramSession(session) => access::restore_session(state.policy(), session)?,
-        Record::AccessRequest(request) => state.policy().put_request(access::request_from(request)?),
+        Record::AccessRequest(request) => {
+            state.policy().put_request(access::request_from(request)?)
+        }
         Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::Gap(gap) => state.time_history().gaps.push(Gap {
             from: Timestamp::from_nanos(gap.from),
@@ -211,7 +217,7 @@ fn restore_start(
             .map(|hold| Hold { since: Timestamp::from_nanos(hold.since), left_ns: hold.left_ns }),
         gaps: Vec::new(),
     };
-    state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));
+    state.epochs(Epoch(start.requested_epoch), Epoch(start.oldest_epoch));
     state.catalog_index(start.catalog_index);
     state.key_deletion_index(start.key_deletion_index);
     let non_zero = |index: u64| Some(index).filter(|index| *index != 0);
@@ -249,7 +255,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
 
 pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecError> {
     // Check the level first, because the other fields may only make sense to a newer version.
-    let level = level_from(cluster.level, &cluster.level_version, Level::known())?;
+    let level = level_from(cluster.level, &cluster.level_version, Level::max_supported())?;
     let roots = cluster.roots.map(root::roots_from).transpose()?.unwrap_or_default();
     Ok(Cluster {
         id: ClusterId::parse(&cluster.id)?,
@@ -282,7 +288,7 @@ pub(super) fn unlock_key_from(
     Ok(VersionedUnlockKey { version: key.version, key: sealed_from(key.key)? })
 }
 
-pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
+pub(super) fn versioned_to(class: Class, object: &Secret) -> stored::Secret {
     let versions = object.versions.iter().map(|version| stored::Version {
         number: version.number,
         created_at: version.created_at.nanos(),
@@ -295,7 +301,7 @@ pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
         number: label_move.number,
         index: label_move.index,
     });
-    stored::Value {
+    stored::Secret {
         id: object.id.to_string(),
         meta: Some(meta_to(object.meta)),
         name: object.name.to_string(),
@@ -312,7 +318,7 @@ pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
     }
 }
 
-pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecError> {
+pub(super) fn versioned_from(value: stored::Secret) -> Result<Secret, CodecError> {
     let versions = value.versions.into_iter().map(|version| {
         Ok(Version {
             number: version.number,
@@ -327,7 +333,7 @@ pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecErr
         let stored::Move { label, number, index } = label_move;
         Ok(Move { label: VersionLabel::parse(&label)?, number, index })
     });
-    let mut object = Versioned {
+    let mut object = Secret {
         id: ObjectId::parse(&value.id)?,
         meta: meta_from(value.meta)?,
         name: SecretName::parse_stored(&value.name)?,
@@ -394,7 +400,7 @@ fn task_from(task: stored::Task) -> Result<Task, CodecError> {
         created_at: Timestamp::from_nanos(task.created_at),
         slot: task.slot,
         node: NodeId::parse(&task.node)?,
-        status: status_from(needed("status", task.status)?)?,
+        status: status_from(required("status", task.status)?)?,
         desired: state_from(task.desired)?,
         stopping_since: task.stopping_since.map(Timestamp::from_nanos),
         is_draining: task.is_draining,

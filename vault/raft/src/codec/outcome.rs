@@ -9,7 +9,7 @@ use coffer_proto::stored::outcome::Outcome as Stored;
 use coffer_proto::stored::refusal::Refusal as StoredRefusal;
 
 use super::common::{versions_from, versions_to};
-use super::{CodecError, access, delivery, needed, root, token};
+use super::{CodecError, access, delivery, required, root, token};
 
 pub(crate) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
     let outcome = match outcome {
@@ -25,7 +25,7 @@ pub(crate) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
 }
 
 pub(crate) fn outcome_from(outcome: Option<stored::Outcome>) -> Result<Outcome, CodecError> {
-    let outcome = needed("outcome", outcome)?.outcome.ok_or(CodecError::UnknownAction)?;
+    let outcome = required("outcome", outcome)?.outcome.ok_or(CodecError::UnknownAction)?;
     Ok(match outcome {
         Stored::Done(_) => Outcome::Done,
         Stored::Created(ids) => {
@@ -71,7 +71,7 @@ fn version_to(
 ) -> stored::VersionRefusal {
     let name = name.to_string();
     let version = version.to_string();
-    stored::VersionRefusal { kind: kind_to(kind), name, version, why: reason.to_owned() }
+    stored::VersionRefusal { kind: kind_to(kind), name, version, reason: reason.to_owned() }
 }
 
 fn refusal_to(refusal: &Refusal) -> stored::Refusal {
@@ -98,7 +98,7 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         }
         Refusal::RootOnly { what: operation } => StoredRefusal::RootOnly(operation.clone()),
         Refusal::InUse { kind, name, services } => in_use_to(*kind, name, services, None),
-        Refusal::BreaksGrants { kind, name, why: reason, services } => {
+        Refusal::BreaksGrants { kind, name, reason, services } => {
             in_use_to(*kind, name, services, Some(reason.clone()))
         }
         Refusal::GrantedSecretsMissing { names } => {
@@ -111,7 +111,7 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::NoVersion(version_to(*kind, name, version, ""))
         }
         Refusal::NoPrevious { kind, name } => StoredRefusal::NoPrevious(named_to(*kind, name)),
-        Refusal::VersionNeeded { kind, name, number, why: reason } => {
+        Refusal::VersionNeeded { kind, name, number, reason } => {
             StoredRefusal::VersionNeeded(version_to(*kind, name, number, reason))
         }
         Refusal::VersionHeld { kind, name, number, holders, others } => {
@@ -156,14 +156,14 @@ fn in_use_to(
     let kind = kind_to(kind);
     let name = name.to_string();
     let services = services.to_vec();
-    StoredRefusal::InUse(stored::InUse { kind, name, services, why: reason })
+    StoredRefusal::InUse(stored::InUse { kind, name, services, reason })
 }
 
 fn in_use_from(in_use: stored::InUse) -> Result<Refusal, CodecError> {
     let kind = kind_from(in_use.kind)?;
     let name = SecretName::parse_stored(&in_use.name)?;
-    Ok(match in_use.why {
-        Some(reason) => Refusal::BreaksGrants { kind, name, why: reason, services: in_use.services },
+    Ok(match in_use.reason {
+        Some(reason) => Refusal::BreaksGrants { kind, name, reason, services: in_use.services },
         None => Refusal::InUse { kind, name, services: in_use.services },
     })
 }
@@ -181,8 +181,10 @@ fn size_from(field: &'static str, stored: u64) -> Result<usize, CodecError> {
 }
 
 fn holders_to(holders: &[HolderName]) -> Vec<stored::HolderName> {
-    let convert =
-        |holder: &HolderName| stored::HolderName { service: holder.service.clone(), tasks: holder.tasks };
+    let convert = |holder: &HolderName| stored::HolderName {
+        service: holder.service.clone(),
+        tasks: holder.tasks,
+    };
     holders.iter().map(convert).collect()
 }
 
@@ -200,16 +202,16 @@ fn held_from(details: stored::HeldRefusal) -> Result<Refusal, CodecError> {
     })
 }
 
-fn needed_from(details: stored::VersionRefusal) -> Result<Refusal, CodecError> {
+fn version_needed_from(details: stored::VersionRefusal) -> Result<Refusal, CodecError> {
     Ok(Refusal::VersionNeeded {
         kind: kind_from(details.kind)?,
         name: SecretName::parse_stored(&details.name)?,
         number: details.version.parse().map_err(|_| CodecError::Range { field: "version" })?,
-        why: details.why,
+        reason: details.reason,
     })
 }
 
-fn alike_from(details: stored::AmbiguousNode) -> Refusal {
+fn ambiguous_node_from(details: stored::AmbiguousNode) -> Refusal {
     let stored::AmbiguousNode { reference, nodes } = details;
     Refusal::AmbiguousNode { reference, nodes }
 }
@@ -237,7 +239,7 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             reference: object.text,
             matches: size_from("matches", object.matches)?,
         },
-        StoredRefusal::AmbiguousNode(details) => alike_from(details),
+        StoredRefusal::AmbiguousNode(details) => ambiguous_node_from(details),
         StoredRefusal::RootOnly(operation) => Refusal::RootOnly { what: operation },
         StoredRefusal::InUse(in_use) => in_use_from(in_use)?,
         StoredRefusal::GrantedSecretsMissing(missing) => {
@@ -254,11 +256,12 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::NoPrevious(details) => {
             Refusal::NoPrevious { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
         }
-        StoredRefusal::VersionNeeded(details) => needed_from(details)?,
+        StoredRefusal::VersionNeeded(details) => version_needed_from(details)?,
         StoredRefusal::VersionHeld(details) => held_from(details)?,
-        StoredRefusal::TooManyLabels(details) => {
-            Refusal::TooManyLabels { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
-        }
+        StoredRefusal::TooManyLabels(details) => Refusal::TooManyLabels {
+            kind: kind_from(details.kind)?,
+            name: parse_name(&details.name)?,
+        },
         StoredRefusal::NamedTwice(details) => {
             Refusal::NamedTwice { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
         }
@@ -266,7 +269,9 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: parse_node(&id)? },
         StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: parse_node(&id)? },
         StoredRefusal::TooManyNodes(max) => Refusal::TooManyNodes { max: size_from("nodes", max)? },
-        StoredRefusal::DemotionInProgress(id) => Refusal::DemotionInProgress { id: parse_node(&id)? },
+        StoredRefusal::DemotionInProgress(id) => {
+            Refusal::DemotionInProgress { id: parse_node(&id)? }
+        }
         StoredRefusal::QuorumLoss(_) => Refusal::QuorumLoss,
         StoredRefusal::NoLabel(key) => Refusal::NoLabel { key },
         StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: parse_node(&id)? },
@@ -275,7 +280,9 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             id: TokenId::parse(&details.id)?,
             status: token::token_status_from(details.status)?,
         },
-        StoredRefusal::TooManyTokens(max) => Refusal::TooManyTokens { max: size_from("tokens", max)? },
+        StoredRefusal::TooManyTokens(max) => {
+            Refusal::TooManyTokens { max: size_from("tokens", max)? }
+        }
         StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: parse_node(&id)? },
         StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: parse_node(&id)? },
         StoredRefusal::Root(number) => root::refusal_from(number)?,

@@ -9,7 +9,7 @@ use coffer_proto::stored::registration_action::Action as Stored;
 use coffer_service_spec::instance;
 
 use super::workload::valid;
-use super::{CodecError, access, needed};
+use super::{CodecError, access, required};
 
 pub(super) fn action_to(action: &RegistrationAction) -> stored::RegistrationAction {
     let action = match action {
@@ -22,7 +22,9 @@ pub(super) fn action_to(action: &RegistrationAction) -> stored::RegistrationActi
 
 pub(super) fn action_from(action: stored::RegistrationAction) -> Result<Action, CodecError> {
     let action = match action.action.ok_or(CodecError::UnknownAction)? {
-        Stored::Register(registration) => RegistrationAction::Register(Box::new(record_from(registration)?)),
+        Stored::Register(registration) => {
+            RegistrationAction::Register(Box::new(record_from(registration)?))
+        }
         Stored::Deregister(serial) => RegistrationAction::Deregister(ObjectId::parse(&serial)?),
         Stored::Report(report) => {
             RegistrationAction::Report(valid("report", report_from(&report))?)
@@ -48,7 +50,7 @@ pub(super) fn record_from(record: stored::Registration) -> Result<Registration, 
         serial: ObjectId::parse(&record.serial)?,
         owner: Owner { id, name },
         agent: valid("agent", record.agent.parse().ok())?,
-        spec: valid("spec", instance::from_message(needed("spec", record.spec)?).ok())?,
+        spec: valid("spec", instance::from_message(required("spec", record.spec)?).ok())?,
     })
 }
 

@@ -1,6 +1,8 @@
 //! Encoding of the root CA and its rotation.
 
-use coffer_core::cluster::root::{Begin, Change, NodeTrust, RootRefusal, Roots, RotationStep};
+use coffer_core::cluster::root::{
+    BeginRotation, NodeTrust, RootChange, RootRefusal, Roots, RotationStep,
+};
 use coffer_core::id::NodeId;
 use coffer_core::keys::seal::Sealed;
 use coffer_core::state::command::Refusal;
@@ -10,15 +12,19 @@ use coffer_proto::stored;
 use coffer_proto::stored::root_step::Step as Stored;
 
 use super::common::{pin_from, sealed_from, sealed_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 /// Looks up the on-disk number of a variant.
-fn number<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
+fn number_of<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
     let row = table.iter().find(|(candidate, _)| *candidate == variant);
     row.expect("every variant has a number").1
 }
 
-fn numbered<T: Copy>(field: &'static str, table: &[(T, u32)], number: u32) -> Result<T, CodecError> {
+fn variant_of<T: Copy>(
+    field: &'static str,
+    table: &[(T, u32)],
+    number: u32,
+) -> Result<T, CodecError> {
     let row = table.iter().find(|(_, candidate)| *candidate == number);
     row.map(|(variant, _)| *variant).ok_or(CodecError::Range { field })
 }
@@ -86,36 +92,43 @@ fn ack_from(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
 /// Encodes a node's root CA trust state. Returns `None` if all its fields have their default
 /// values.
 pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
-    let NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs } = trust;
+    let NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs } =
+        trust;
     let ack = ack.map(ack_to);
     let issuer = generation_to(issuer);
     (trust != NodeTrust::default()).then_some(stored::NodeTrust {
         issuer,
-        asked_secs,
+        renewal_requested_secs,
         ack,
-        heard_secs,
+        last_seen_secs,
         rejoin_deadline_secs,
     })
 }
 
 pub(super) fn trust_from(trust: stored::NodeTrust) -> NodeTrust {
-    let stored::NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs } = trust;
+    let stored::NodeTrust {
+        issuer,
+        renewal_requested_secs,
+        ack,
+        last_seen_secs,
+        rejoin_deadline_secs,
+    } = trust;
     let issuer = generation_from(issuer);
     let ack = ack.map(ack_from);
-    NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs }
+    NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs }
 }
 
-fn change_to(change: &Change) -> stored::RootChange {
+fn change_to(change: &RootChange) -> stored::RootChange {
     let Rotation { id, from, to, mode, phase, since_secs } = change.rotation;
     stored::RootChange {
         id,
         from: from.0,
         to: to.0,
-        mode: number(&MODES, mode),
-        phase: number(&PHASES, phase),
+        mode: number_of(&MODES, mode),
+        phase: number_of(&PHASES, phase),
         since_secs,
         grace_secs: change.options.grace_secs,
-        for_all: change.options.is_for_all,
+        for_all: change.options.waits_for_all,
         generation: change.generation.0,
         certificate: change.certificate.clone(),
         key: change.key.as_ref().map(sealed_to),
@@ -125,19 +138,19 @@ fn change_to(change: &Change) -> stored::RootChange {
     }
 }
 
-fn change_from(change: stored::RootChange) -> Result<Change, CodecError> {
+fn change_from(change: stored::RootChange) -> Result<RootChange, CodecError> {
     let rotation = Rotation {
         id: change.id,
         from: Generation(change.from),
         to: Generation(change.to),
-        mode: numbered("mode", &MODES, change.mode)?,
-        phase: numbered("phase", &PHASES, change.phase)?,
+        mode: variant_of("mode", &MODES, change.mode)?,
+        phase: variant_of("phase", &PHASES, change.phase)?,
         since_secs: change.since_secs,
     };
     let external = external_from(&change.external)?;
-    Ok(Change {
+    Ok(RootChange {
         rotation,
-        options: Options { grace_secs: change.grace_secs, is_for_all: change.for_all },
+        options: Options { grace_secs: change.grace_secs, waits_for_all: change.for_all },
         generation: Generation(change.generation),
         certificate: change.certificate,
         key: key_from(change.key, &external)?,
@@ -178,13 +191,13 @@ pub(super) fn roots_from(roots: stored::Roots) -> Result<Roots, CodecError> {
     })
 }
 
-fn begin_to(begin: &Begin) -> stored::BeginRoot {
+fn begin_to(begin: &BeginRotation) -> stored::BeginRoot {
     stored::BeginRoot {
         id: begin.id,
         to: begin.to.0,
-        mode: number(&MODES, begin.mode),
+        mode: number_of(&MODES, begin.mode),
         grace_secs: begin.options.grace_secs,
-        for_all: begin.options.is_for_all,
+        for_all: begin.options.waits_for_all,
         certificate: begin.certificate.clone(),
         key: begin.key.as_ref().map(sealed_to),
         link: begin.link.clone(),
@@ -198,9 +211,9 @@ pub(super) fn step_from(stored: stored::RootStep) -> Result<RotationStep, CodecE
     match stored.step.ok_or(CodecError::UnknownAction)? {
         Stored::Begin(begin) => begin_from(begin),
         Stored::Enter(enter) => {
-            Ok(RotationStep::Enter(enter.id, numbered("phase", &PHASES, enter.phase)?))
+            Ok(RotationStep::Enter(enter.id, variant_of("phase", &PHASES, enter.phase)?))
         }
-        Stored::RequestRenewal(request) => ask_from(&request),
+        Stored::RequestRenewal(request) => renewal_request_from(&request),
         Stored::Acknowledge(acknowledgment) => acknowledge_from(acknowledgment),
         Stored::Abort(id) => Ok(RotationStep::Abort(id)),
         Stored::Finish(finish) => finish_from(finish),
@@ -210,11 +223,11 @@ pub(super) fn step_from(stored: stored::RootStep) -> Result<RotationStep, CodecE
 
 fn begin_from(begin: stored::BeginRoot) -> Result<RotationStep, CodecError> {
     let external = external_from(&begin.external)?;
-    Ok(RotationStep::Begin(Box::new(Begin {
+    Ok(RotationStep::Begin(Box::new(BeginRotation {
         id: begin.id,
         to: Generation(begin.to),
-        mode: numbered("mode", &MODES, begin.mode)?,
-        options: Options { grace_secs: begin.grace_secs, is_for_all: begin.for_all },
+        mode: variant_of("mode", &MODES, begin.mode)?,
+        options: Options { grace_secs: begin.grace_secs, waits_for_all: begin.for_all },
         certificate: begin.certificate,
         key: key_from(begin.key, &external)?,
         link: begin.link,
@@ -229,7 +242,7 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
         RotationStep::Begin(begin) => Stored::Begin(begin_to(begin)),
         RotationStep::Enter(id, phase) => {
             let id = *id;
-            let phase = number(&PHASES, *phase);
+            let phase = number_of(&PHASES, *phase);
             Stored::Enter(stored::EnterRoot { id, phase })
         }
         RotationStep::RequestRenewal(id, nodes) => {
@@ -244,7 +257,7 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
         RotationStep::Abort(id) => Stored::Abort(*id),
         RotationStep::Finish(id, phase, tokens) => {
             let id = *id;
-            let phase = number(&PHASES, *phase);
+            let phase = number_of(&PHASES, *phase);
             let token_at = |index: usize| tokens.as_ref().map(|tokens| sealed_to(&tokens[index]));
             let worker_token = token_at(0);
             let manager_token = token_at(1);
@@ -257,13 +270,13 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
     stored::RootStep { step: Some(step) }
 }
 
-fn ask_from(request: &stored::RequestRootRenewal) -> Result<RotationStep, CodecError> {
+fn renewal_request_from(request: &stored::RequestRootRenewal) -> Result<RotationStep, CodecError> {
     let nodes: Result<_, _> = request.nodes.iter().map(|id| NodeId::parse(id)).collect();
     Ok(RotationStep::RequestRenewal(request.id, nodes?))
 }
 
 fn acknowledge_from(acknowledgment: stored::AcknowledgeRoot) -> Result<RotationStep, CodecError> {
-    let ack = ack_from(needed("acknowledgement", acknowledgment.ack)?);
+    let ack = ack_from(required("acknowledgement", acknowledgment.ack)?);
     Ok(RotationStep::Acknowledge(NodeId::parse(&acknowledgment.node)?, ack))
 }
 
@@ -272,14 +285,14 @@ fn finish_from(finish: stored::FinishRoot) -> Result<RotationStep, CodecError> {
         (None, None) => None,
         (worker, manager) => Some(Box::new([sealed_from(worker)?, sealed_from(manager)?])),
     };
-    let phase = numbered("phase", &PHASES, finish.phase)?;
+    let phase = variant_of("phase", &PHASES, finish.phase)?;
     Ok(RotationStep::Finish(finish.id, phase, tokens))
 }
 
 pub(super) fn refusal_to(refusal: RootRefusal) -> u32 {
-    number(&REFUSALS, refusal)
+    number_of(&REFUSALS, refusal)
 }
 
 pub(super) fn refusal_from(number: u32) -> Result<Refusal, CodecError> {
-    Ok(Refusal::Root(numbered("refusal", &REFUSALS, number)?))
+    Ok(Refusal::Root(variant_of("refusal", &REFUSALS, number)?))
 }

@@ -15,11 +15,13 @@ use coffer_proto::stored::secret_rotation::Step;
 use super::common::canary_from;
 use super::delivery::{failure_from, failure_to};
 use super::new_value::{new_version_from, new_version_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 pub(super) fn action_to(action: &RotationAction) -> stored::RotationAction {
     let stored = match action {
-        RotationAction::Change(_, RotationChange::Set(schedule)) => Stored::Set(schedule_to(schedule)),
+        RotationAction::Change(_, RotationChange::Set(schedule)) => {
+            Stored::Set(schedule_to(schedule))
+        }
         RotationAction::Change(_, RotationChange::Remove) => Stored::Remove(true),
         RotationAction::Change(_, RotationChange::Start) => Stored::Start(true),
         RotationAction::Change(_, RotationChange::Cancel) => Stored::Cancel(true),
@@ -33,7 +35,9 @@ pub(super) fn action_to(action: &RotationAction) -> stored::RotationAction {
 pub(super) fn action_from(stored: stored::RotationAction) -> Result<SecretAction, CodecError> {
     let id = ObjectId::parse(&stored.id)?;
     let action = match stored.action.ok_or(CodecError::UnknownAction)? {
-        Stored::Set(schedule) => RotationAction::Change(id, RotationChange::Set(schedule_from(&schedule)?)),
+        Stored::Set(schedule) => {
+            RotationAction::Change(id, RotationChange::Set(schedule_from(&schedule)?))
+        }
         Stored::Remove(_) => RotationAction::Change(id, RotationChange::Remove),
         Stored::Start(_) => RotationAction::Change(id, RotationChange::Start),
         Stored::Cancel(_) => RotationAction::Change(id, RotationChange::Cancel),
@@ -90,12 +94,12 @@ pub(super) fn rotation_to(rotation: &Rotation) -> stored::SecretRotation {
         step_at: rotation.step_at.nanos(),
         failures: rotation.failures,
         retry_at: rotation.retry_at.map(Timestamp::nanos),
-        trouble: rotation.trouble.as_ref().map(failure_to),
+        failure: rotation.failure.as_ref().map(failure_to),
     }
 }
 
 pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, CodecError> {
-    let step = match needed("step", stored.step)? {
+    let step = match required("step", stored.step)? {
         Step::Idle(_) => RoundStep::Idle,
         Step::Waiting(_) => RoundStep::Waiting,
         Step::Testing(stored::RotationTest { version, since_index }) => {
@@ -105,7 +109,7 @@ pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, 
         Step::Halted(version) => RoundStep::Halted { version },
     };
     let author = stored.author.as_deref().map(SubjectName::parse).transpose();
-    let schedule = schedule_from(&needed("schedule", stored.schedule)?)?.checked();
+    let schedule = schedule_from(&required("schedule", stored.schedule)?)?.checked();
     Ok(Rotation {
         schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
         author: author.map_err(|_| CodecError::Range { field: "subject" })?,
@@ -119,6 +123,6 @@ pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, 
         step_at: Timestamp::from_nanos(stored.step_at),
         failures: stored.failures,
         retry_at: stored.retry_at.map(Timestamp::from_nanos),
-        trouble: stored.trouble.map(failure_from),
+        failure: stored.failure.map(failure_from),
     })
 }

@@ -8,7 +8,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::change_seat::Change;
 
 use super::common::pin_from;
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 fn key_to(key: Option<KeyPin>) -> Vec<u8> {
     key.map_or_else(Vec::new, |key| key.0.to_vec())
@@ -65,7 +65,7 @@ pub(super) fn change_to(id: NodeId, raft_id: u64, change: SeatChange) -> stored:
 }
 
 pub(super) fn change_from(stored: stored::ChangeSeat) -> Result<Action, CodecError> {
-    let change = match needed("seat change", stored.change)? {
+    let change = match required("seat change", stored.change)? {
         Change::Admit(pair) => {
             SeatChange::Admit { replaces: key_from(&pair.old)?, key: pin_from(&pair.new)? }
         }

@@ -15,18 +15,18 @@ use coffer_service_spec::message::{
 };
 
 use super::common::{meta_from, meta_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 pub(super) fn service_to(service: &Service) -> stored::Service {
-    let previous_tasks = service.former.iter();
-    let previous_tasks =
-        previous_tasks.map(|(index, task)| stored::FormerTask { index: *index, spec: Some(task_to(task)) });
+    let previous_tasks = service.earlier_specs.iter();
+    let previous_tasks = previous_tasks
+        .map(|(index, task)| stored::EarlierTaskSpec { index: *index, spec: Some(task_to(task)) });
     stored::Service {
         id: service.id.to_string(),
         meta: Some(meta_to(service.meta)),
         spec: Some(spec_to(&service.spec)),
         spec_index: service.spec_index,
-        former: previous_tasks.collect(),
+        earlier_specs: previous_tasks.collect(),
         previous: service.previous.as_ref().map(|spec| spec_to(spec)),
         update: service.update.as_ref().map(status_to),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
@@ -35,16 +35,16 @@ pub(super) fn service_to(service: &Service) -> stored::Service {
 }
 
 pub(super) fn service_from(service: stored::Service) -> Result<Service, CodecError> {
-    let previous_tasks = service.former.into_iter().map(|previous| {
-        let task = task_from(needed("former task", previous.spec)?)?;
+    let previous_tasks = service.earlier_specs.into_iter().map(|previous| {
+        let task = task_from(required("former task", previous.spec)?)?;
         Ok::<_, CodecError>((previous.index, Arc::new(task)))
     });
     Ok(Service {
         id: ServiceId::parse(&service.id)?,
         meta: meta_from(service.meta)?,
-        spec: spec_from(needed("spec", service.spec)?)?,
+        spec: spec_from(required("spec", service.spec)?)?,
         spec_index: service.spec_index,
-        former: previous_tasks.collect::<Result<_, _>>()?,
+        earlier_specs: previous_tasks.collect::<Result<_, _>>()?,
         previous: service.previous.map(spec_from).transpose()?.map(Arc::new),
         update: service.update.map(status_from).transpose()?,
         team: service
@@ -67,7 +67,7 @@ pub(super) fn create_to(id: ServiceId, spec: &ServiceSpec) -> stored::CreateServ
 }
 
 pub(super) fn create_from(creation: stored::CreateService) -> Result<Action, CodecError> {
-    let spec = spec_from(needed("spec", creation.spec)?)?;
+    let spec = spec_from(required("spec", creation.spec)?)?;
     Ok(Action::Service(ServiceAction::Create(ServiceId::parse(&creation.id)?, Box::new(spec))))
 }
 
@@ -86,7 +86,7 @@ pub(super) fn update_to(update: &UpdateService) -> stored::UpdateService {
 }
 
 pub(super) fn update_from(update: stored::UpdateService) -> Result<UpdateService, CodecError> {
-    let spec = Box::new(spec_from(needed("spec", update.spec)?)?);
+    let spec = Box::new(spec_from(required("spec", update.spec)?)?);
     Ok(UpdateService { id: ServiceId::parse(&update.id)?, expected: update.expected, spec })
 }
 
@@ -114,7 +114,7 @@ pub(super) fn new_task_from(task: stored::CreateTask) -> Result<NewTask, CodecEr
     })
 }
 
-pub(super) fn turn_to(
+pub(super) fn transition_to(
     service: ServiceId,
     since: u64,
     transition: UpdateTransition,
@@ -129,7 +129,7 @@ pub(super) fn turn_to(
     stored::UpdateTransition { service: service.to_string(), since, turn: number, task }
 }
 
-pub(super) fn turn_from(stored: stored::UpdateTransition) -> Result<TaskChange, CodecError> {
+pub(super) fn transition_from(stored: stored::UpdateTransition) -> Result<TaskChange, CodecError> {
     let service = ServiceId::parse(&stored.service)?;
     let transition = match stored.turn {
         0 => UpdateTransition::Begin,

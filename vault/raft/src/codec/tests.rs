@@ -183,8 +183,8 @@ fn actions() -> Vec<(&'static str, Action)> {
         expiry: ExpiryChange::default(),
     };
     let resealed = vec![
-        Resealed { what: SealedAt::Version(Class::Secret, id, 1), sealed: sealed(9) },
-        Resealed { what: SealedAt::Own(Kind::ManagerToken), sealed: sealed(10) },
+        Resealed { location: SealedAt::Version(Class::Secret, id, 1), sealed: sealed(9) },
+        Resealed { location: SealedAt::Own(Kind::ManagerToken), sealed: sealed(10) },
     ];
     let report = TaskReport { task, status: status(), held: None, seen: 0 };
     let changes = vec![
@@ -288,11 +288,11 @@ fn schedule() -> Schedule {
     Schedule { every_secs: 3_600, keep: 7, recipients, dir: "/var/backups/coffer".into() }
 }
 
-fn asked() -> PendingBackup {
+fn pending_backup() -> PendingBackup {
     PendingBackup { node: NodeId::from_entropy([2; 17]), at: Timestamp::from_nanos(1_800_000_000) }
 }
 
-fn whole_node() -> Node {
+fn full_node() -> Node {
     Node {
         labels: labels(),
         status: NodeStatus::Ready,
@@ -306,7 +306,7 @@ fn whole_node() -> Node {
 }
 
 fn node_by_token() -> Node {
-    Node { token: Some(token_id()), ..whole_node() }
+    Node { token: Some(token_id()), ..full_node() }
 }
 
 fn issued() -> Issued {
@@ -330,7 +330,8 @@ fn node_update() -> NodeUpdate {
 fn payload(action: Action) -> Payload {
     let timestamp = Timestamp::from_nanos(1_800_000_000_000_000_001);
     let actor = Some(Actor { uid: 1000, pid: 77, call: 20, ..Actor::CLUSTER });
-    let command = Command { at: timestamp, era: 0, request: Some(RequestId([8; 16])), actor, action };
+    let command =
+        Command { at: timestamp, era: 0, request: Some(RequestId([8; 16])), actor, action };
     Payload::Normal(Proposal(Arc::new(command)))
 }
 
@@ -349,7 +350,8 @@ fn payloads_round_trip_and_match_golden_bytes() {
         .chain(root::actions())
         .chain(services::actions());
     let commands = commands.map(|(name, action)| (name, payload(action)));
-    let raft_payloads = [("blank", Payload::Blank), ("membership", Payload::Membership(membership))];
+    let raft_payloads =
+        [("blank", Payload::Blank), ("membership", Payload::Membership(membership))];
     for (name, payload) in commands.chain(raft_payloads) {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload, "{name}");
@@ -369,7 +371,7 @@ fn unknown_action_is_an_error() {
 
 /// Returns the first feature level that this build does not support.
 fn next_level() -> Level {
-    Level(Level::known().0 + 1)
+    Level(Level::max_supported().0 + 1)
 }
 
 /// Encodes a command as a daemon at the given feature level would.
@@ -383,7 +385,7 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 // Covers case 40 in docs/attacks.md.
 #[test]
 fn unsupported_command_error_reports_the_required_level() {
-    let supported = Level::known();
+    let supported = Level::max_supported();
     let next = next_level();
     let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
     let message = decode_payload(&bytes[..]).unwrap_err().to_string();
@@ -405,7 +407,10 @@ fn unsupported_feature_level_error_reports_the_required_version() {
         Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: "0.9.0".into() }));
     let bytes = encode_payload(&payload(raise.clone()));
     let message = decode_payload(&bytes[..]).unwrap_err().to_string();
-    assert!(message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{message}");
+    assert!(
+        message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())),
+        "{message}"
+    );
     assert_eq!(decode_payload_up_to(level, &bytes[..]).unwrap(), payload(raise));
 }
 
@@ -416,7 +421,10 @@ fn unsupported_cluster_record_error_reports_the_required_version() {
     assert_eq!(object::cluster_from(cluster.clone()).unwrap().level, Level::FIRST);
     (cluster.level, cluster.level_version) = (next_level().0, "0.9.0".into());
     let message = object::cluster_from(cluster).unwrap_err().to_string();
-    assert!(message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{message}");
+    assert!(
+        message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())),
+        "{message}"
+    );
 }
 
 // Covers case 52 in docs/attacks.md.
@@ -525,7 +533,7 @@ fn outcomes_round_trip() {
         Refusal::Ambiguous { kind: ObjectKind::Secret, reference: "r".into(), matches: 2 },
         Refusal::AmbiguousNode { reference: "r".into(), nodes: vec!["a".into(), "b".into()] },
         Refusal::RootOnly { what: "do this".into() },
-        Refusal::BreaksGrants { kind, name: name("n"), why: "w".into(), services: vec![] },
+        Refusal::BreaksGrants { kind, name: name("n"), reason: "w".into(), services: vec![] },
         Refusal::InUse { kind, name: name("n"), services: vec!["a".into(), "b".into()] },
         Refusal::OutOfSequence,
         Refusal::OldKey,
@@ -535,7 +543,7 @@ fn outcomes_round_trip() {
         Refusal::TokenChanges,
         Refusal::NoVersion { kind, name: name("n"), version: VersionRef::Number(3) },
         Refusal::NoPrevious { kind, name: name("n") },
-        Refusal::VersionNeeded { kind, name: name("n"), number: 2, why: "needed".into() },
+        Refusal::VersionNeeded { kind, name: name("n"), number: 2, reason: "needed".into() },
         Refusal::VersionHeld {
             kind,
             name: name("n"),

@@ -15,7 +15,7 @@ use super::access::subject_from;
 use super::common::{driver_from, driver_to};
 use super::new_value::{new_object_from, new_object_to};
 use super::object::{versioned_from, versioned_to};
-use super::{CodecError, needed};
+use super::{CodecError, required};
 
 pub(super) fn deleted_to(deleted: &DeletedSecret) -> stored::DeletedSecret {
     stored::DeletedSecret {
@@ -26,7 +26,7 @@ pub(super) fn deleted_to(deleted: &DeletedSecret) -> stored::DeletedSecret {
 
 pub(super) fn deleted_from(deleted: stored::DeletedSecret) -> Result<DeletedSecret, CodecError> {
     Ok(DeletedSecret {
-        secret: versioned_from(needed("secret", deleted.secret)?)?,
+        secret: versioned_from(required("secret", deleted.secret)?)?,
         driver: deleted.driver.as_ref().map(driver_from).transpose()?.map(Arc::new),
     })
 }
@@ -71,6 +71,6 @@ pub(super) fn copy_to((source, number): (ObjectId, u32), copy: &NewObject) -> St
 }
 
 pub(super) fn copy_from(stored: stored::CopySecret) -> Result<SecretAction, CodecError> {
-    let copy = new_object_from(needed("copy", stored.copy)?)?;
+    let copy = new_object_from(required("copy", stored.copy)?)?;
     Ok(SecretAction::Copy((ObjectId::parse(&stored.source)?, stored.number), Box::new(copy)))
 }

@@ -79,11 +79,13 @@ pub(super) fn change_from(change: stored::WebhookChange) -> Result<WebhookChange
 }
 
 fn reported_to(warnings: BTreeMap<String, ReportedWarning>) -> Vec<stored::ReportedWarning> {
-    let convert = |(id, ReportedWarning { text, digest })| stored::ReportedWarning { id, text, digest };
+    let convert =
+        |(id, ReportedWarning { text, digest })| stored::ReportedWarning { id, text, digest };
     warnings.into_iter().map(convert).collect()
 }
 
 fn reported_from(warnings: Vec<stored::ReportedWarning>) -> BTreeMap<String, ReportedWarning> {
-    let convert = |stored::ReportedWarning { id, text, digest }| (id, ReportedWarning { text, digest });
+    let convert =
+        |stored::ReportedWarning { id, text, digest }| (id, ReportedWarning { text, digest });
     warnings.into_iter().map(convert).collect()
 }

@@ -15,7 +15,7 @@ use coffer_proto::stored::cert_action::Action as Stored;
 use coffer_proto::stored::workload_part::Part;
 
 use super::common::{sealed_from, sealed_to};
-use super::{CodecError, access, needed};
+use super::{CodecError, access, required};
 
 pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
     let action = match action {
@@ -34,7 +34,9 @@ pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
-        CertAction::PutProfile(profile, expected) => Stored::PutProfile(profile_to(profile, *expected)),
+        CertAction::PutProfile(profile, expected) => {
+            Stored::PutProfile(profile_to(profile, *expected))
+        }
         CertAction::RemoveProfile(name) => Stored::RemoveProfile(name.clone()),
         CertAction::Replace(replacement) => Stored::Replace(stored::CaReplacement {
             expected: replacement.expected,
@@ -54,7 +56,7 @@ pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
 pub(super) fn action_from(action: stored::CertAction) -> Result<CertAction, CodecError> {
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Record(stored::NewCert { record, key, leaf }) => {
-            let record = record_from(needed("record", record)?)?;
+            let record = record_from(required("record", record)?)?;
             let serial = record.serial;
             let key = key.map(key_from).transpose()?;
             let shared = key.map(|(key, sealed)| (SharedCertificate { serial, key, leaf }, sealed));
@@ -77,7 +79,7 @@ pub(super) fn action_from(action: stored::CertAction) -> Result<CertAction, Code
         Stored::Replace(replacement) => CertAction::Replace(Box::new(Replacement {
             expected: replacement.expected,
             root: replacement.root.map(ca_from).transpose()?,
-            signer: ca_from(needed("signer", replacement.signer)?)?,
+            signer: ca_from(required("signer", replacement.signer)?)?,
             keys: replacement.keys.into_iter().map(key_from).collect::<Result<_, _>>()?,
             is_immediate: replacement.is_immediate,
         })),
@@ -99,8 +101,10 @@ pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::Work
     };
     let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
     let keys = workload.keys.iter().map(|(id, key)| Part::Key(key_to(*id, &key.sealed, key.index)));
-    let profiles =
-        workload.profiles.values().map(|profile| Part::Profile(profile_to(profile, Some(profile.version))));
+    let profiles = workload
+        .profiles
+        .values()
+        .map(|profile| Part::Profile(profile_to(profile, Some(profile.version))));
     let records = workload.records.after(None).map(|record| Part::Record(record_to(record)));
     let shared = workload.shared.iter().map(|((service, grant), shared)| {
         Part::Shared(stored::SharedCert {

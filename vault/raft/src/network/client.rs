@@ -44,7 +44,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The shared state needed to call other managers.
 #[derive(Clone)]
 pub(crate) struct Peers {
-    pub own: Envelope,
+    pub envelope: Envelope,
     pub dialer: Arc<Dialer>,
     /// The data keys. They are sent before entries and snapshots, so that a majority of managers
     /// has the key for every committed entry.
@@ -103,7 +103,7 @@ impl Peers {
     ) -> Result<(u64, Outcome), ForwardError> {
         let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
         let message = v1::ProposeRequest { command: Some(codec::command_to(command)) };
-        let call = client.propose(self.own.request(target, message));
+        let call = client.propose(self.envelope.request(target, message));
         let time_limit = Duration::from_millis(FORWARD_MS_MAX);
         let response = timeout(time_limit, call).await.map_err(|_| ForwardError::Unknown)?;
         let response = response.map_err(|status| forward_error(&status))?.into_inner();
@@ -118,7 +118,7 @@ impl Peers {
         leader: &Member,
     ) -> Result<u64, ForwardError> {
         let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
-        let call = client.read_index(self.own.request(target, v1::ReadIndexRequest {}));
+        let call = client.read_index(self.envelope.request(target, v1::ReadIndexRequest {}));
         let time_limit = Duration::from_millis(FORWARD_MS_MAX);
         let response = timeout(time_limit, call).await.map_err(|_| ForwardError::NotAccepted)?;
         Ok(response.map_err(|_| ForwardError::NotAccepted)?.into_inner().index)
@@ -170,7 +170,7 @@ fn unreachable(error: &(impl Error + 'static)) -> Unreachable<Types> {
     Unreachable::new(error)
 }
 
-fn failed(status: &Status) -> RPCError<Types> {
+fn rpc_error(status: &Status) -> RPCError<Types> {
     RPCError::Unreachable(unreachable(status))
 }
 
@@ -204,7 +204,7 @@ impl Peer {
     ) -> AppendRpcResult {
         let mut client = self.client(self.lane)?;
         let message = wire::append_to(&request, &self.peers.log);
-        let call = client.heartbeat(self.peers.own.request(self.target, message));
+        let call = client.heartbeat(self.peers.envelope.request(self.target, message));
         let response = with_rpc_timeout(option, call).await?;
         wire::appended_from(response).map_err(|error| decode_error(&error))
     }
@@ -217,7 +217,7 @@ impl Peer {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
         let message = wire::vote_request_to(&request, is_pre_vote, &self.peers.term_bounds());
-        let call = client.vote(self.peers.own.request(self.target, message));
+        let call = client.vote(self.peers.envelope.request(self.target, message));
         let response = with_rpc_timeout(option, call).await?;
         wire::vote_response_from(response).map_err(|error| decode_error(&error))
     }
@@ -229,7 +229,9 @@ async fn with_rpc_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, RPCError<Types>> {
     match timeout(option.hard_ttl(), call).await {
-        Ok(response) => response.map(tonic::Response::into_inner).map_err(|status| failed(&status)),
+        Ok(response) => {
+            response.map(tonic::Response::into_inner).map_err(|status| rpc_error(&status))
+        }
         Err(elapsed) => Err(RPCError::Unreachable(unreachable(&elapsed))),
     }
 }
@@ -263,7 +265,8 @@ impl RaftNetworkV2<Types> for Peer {
             if matches!(peer.lane, Lane::Pulse) {
                 // Heartbeats also arrive here, as one-item streams. Send them as unary calls, so
                 // that they neither queue behind entries nor open a stream ten times a second.
-                let heartbeats = input.then(move |request| peer.append_one(request, option.clone()));
+                let heartbeats =
+                    input.then(move |request| peer.append_one(request, option.clone()));
                 return Ok(heartbeats.boxed());
             }
             let mut client = peer.client(Lane::Log)?;
@@ -273,10 +276,10 @@ impl RaftNetworkV2<Types> for Peer {
             let messages = input.map(move |request| {
                 with_new_keys(wire::append_to(&request, &log), &keys, &mut last_ring)
             });
-            let call = client.append(peer.peers.own.request(peer.target, messages));
-            let responses = call.await.map_err(|status| failed(&status))?.into_inner();
+            let call = client.append(peer.peers.envelope.request(peer.target, messages));
+            let responses = call.await.map_err(|status| rpc_error(&status))?.into_inner();
             let responses = responses.map(|response| {
-                let response = response.map_err(|status| failed(&status))?;
+                let response = response.map_err(|status| rpc_error(&status))?;
                 wire::appended_from(response).map_err(|error| decode_error(&error))
             });
             Ok(responses.boxed())
@@ -321,7 +324,7 @@ impl RaftNetworkV2<Types> for Peer {
                 followers.record_snapshot_piece(target, count);
                 piece
             });
-        let sending = client.snapshot(self.peers.own.request(self.target, pieces));
+        let sending = client.snapshot(self.peers.envelope.request(self.target, pieces));
         tokio::select! {
             closed = cancel => Err(closed.into()),
             result = progress.idle_timeout(option.hard_ttl(), sending) => {
@@ -346,7 +349,7 @@ impl RaftNetworkV2<Types> for Peer {
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
         let message = wire::hand_over_to(&request);
-        let call = client.hand_over(self.peers.own.request(self.target, message));
+        let call = client.hand_over(self.peers.envelope.request(self.target, message));
         if with_rpc_timeout(option, call).await?.accepted {
             return Ok(Ok(()));
         }

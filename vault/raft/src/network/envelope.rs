@@ -35,7 +35,7 @@ impl Envelope {
     }
 
     /// Checks that a request is addressed to this manager, and returns the sender's Raft ID.
-    pub(super) fn open(self, metadata: &MetadataMap) -> Result<u64, Status> {
+    pub(super) fn verify(self, metadata: &MetadataMap) -> Result<u64, Status> {
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok());
         let number = |key| text(key).and_then(|text| text.parse::<u64>().ok());
         if text(CLUSTER) != Some(self.cluster.to_string().as_str()) {
@@ -78,8 +78,8 @@ mod tests {
             (envelope(cluster_id, 3, 7), 7, None),
         ] {
             let request = sender.request(to, ());
-            assert_eq!(receiver.open(request.metadata()).ok(), expected, "{sender:?} to {to}");
+            assert_eq!(receiver.verify(request.metadata()).ok(), expected, "{sender:?} to {to}");
         }
-        assert!(receiver.open(&MetadataMap::new()).is_err(), "empty metadata is rejected");
+        assert!(receiver.verify(&MetadataMap::new()).is_err(), "empty metadata is rejected");
     }
 }

@@ -16,7 +16,7 @@ use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
 use coffer_proto::v1;
 use coffer_proto::v1::raft_server::Raft as RaftCalls;
-use coffer_storage::folder::Folder;
+use coffer_storage::dir::Dir;
 use coffer_storage::keys::Keys;
 use coffer_tls::Dialer;
 use coffer_tls::peer::ProvenIdentity;
@@ -47,9 +47,9 @@ const APPENDS_WAITING: usize = 16;
 pub struct RpcHandler {
     pub(crate) raft: Raft<Types, Machine>,
     pub(crate) batcher: ProposalBatcher,
-    pub(crate) own: Envelope,
+    pub(crate) envelope: Envelope,
     /// The directory that incoming snapshots are written to.
-    pub(crate) snapshots: Arc<dyn Folder>,
+    pub(crate) snapshots: Arc<dyn Dir>,
     pub(crate) keys: Arc<Keys>,
     /// The leader's timestamp source, for forwarded commands.
     pub(crate) stamps: Arc<Stamps>,
@@ -83,7 +83,7 @@ fn raft_stopped(error: impl std::fmt::Display) -> Status {
 impl RpcHandler {
     /// Returns the caller, provided that it is the member that it claims to be.
     fn authenticate<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
-        let raft_id = self.own.open(request.metadata())?;
+        let raft_id = self.envelope.verify(request.metadata())?;
         let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         if !self.dialer.is_raft_started() {
@@ -132,7 +132,7 @@ impl RpcHandler {
         let received = wire::data_keys_from(received)?;
         let keys = Arc::clone(&self.keys);
         let in_use = self.views.borrow().state.epoch();
-        let result = simulation::blocking(move || keys.take(&received, in_use)).await;
+        let result = simulation::blocking(move || keys.import(&received, in_use)).await;
         result.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
     }
 
@@ -162,7 +162,8 @@ impl RpcHandler {
         let keys = std::mem::take(&mut request.keys);
         let append = self.parse_append(request).await?;
         // A manager's Raft ID is the index of the log entry that admitted it.
-        if append.entries.first().is_some_and(|entry| entry.log_id.index() <= self.own.raft_id) {
+        if append.entries.first().is_some_and(|entry| entry.log_id.index() <= self.envelope.raft_id)
+        {
             self.copy_progress.record();
         }
         self.take_keys(keys).await?;
@@ -195,7 +196,7 @@ impl RpcHandler {
         let dir = Arc::clone(&self.snapshots);
         let name = name.to_owned();
         let ring = self.keys.ring();
-        let cluster = self.own.cluster;
+        let cluster = self.envelope.cluster;
         let read_snapshot = move || read_view(&name, dir.as_ref(), &ring, cluster);
         let result = simulation::blocking(read_snapshot).await;
         let result = result.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
@@ -219,8 +220,11 @@ impl RaftCalls for RpcHandler {
         let is_pre_vote = message.is_pre_vote;
         let current = self.raft.server_metrics().borrow_watched().vote;
         let vote_request = wire::vote_request_from(message, current).map_err(decode_error)?;
-        let response =
-            if is_pre_vote { self.raft.pre_vote(vote_request).await } else { self.raft.vote(vote_request).await };
+        let response = if is_pre_vote {
+            self.raft.pre_vote(vote_request).await
+        } else {
+            self.raft.vote(vote_request).await
+        };
         Ok(Response::new(wire::vote_response_to(&response.map_err(raft_stopped)?)))
     }
 
@@ -278,10 +282,11 @@ impl RaftCalls for RpcHandler {
         let dir = Arc::clone(&self.snapshots);
         let name = incoming.0.name().to_owned();
         let file =
-            SnapshotFile { folder: dir, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
+            SnapshotFile { folder: dir, name, draft: Some(incoming.0), view: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
         self.member(from)?;
-        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
+        let response =
+            self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
         Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&response.vote)) }))
     }
 
@@ -315,7 +320,8 @@ impl RaftCalls for RpcHandler {
         let command = request.into_inner().command;
         let command =
             command.ok_or_else(|| Status::invalid_argument("the request contains no command"))?;
-        let mut command = codec::command_from(command, Level::known()).map_err(decode_error)?;
+        let mut command =
+            codec::command_from(command, Level::max_supported()).map_err(decode_error)?;
         let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
         if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
             return Err(Status::permission_denied("this manager may not propose that change"));
@@ -391,10 +397,10 @@ async fn read_appends(
 }
 
 /// An incoming snapshot, held in a temporary file that is removed unless it is installed.
-struct IncomingSnapshot(Arc<DraftFile>, Arc<dyn Folder>);
+struct IncomingSnapshot(Arc<DraftFile>, Arc<dyn Dir>);
 
 impl IncomingSnapshot {
-    fn new(dir: &Arc<dyn Folder>) -> Self {
+    fn new(dir: &Arc<dyn Dir>) -> Self {
         let number = u64::from_le_bytes(entropy::random());
         let name = format!("incoming-{number:016x}{DRAFT_SUFFIX}");
         Self(DraftFile::new(dir, name), Arc::clone(dir))

@@ -27,7 +27,8 @@ pub fn data_keys_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
         let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
         Some((Epoch(data_key.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
     });
-    decoded.collect::<Option<ExportedKeys>>()
+    decoded
+        .collect::<Option<ExportedKeys>>()
         .ok_or_else(|| Status::invalid_argument("invalid data keys"))
 }
 
@@ -48,11 +49,11 @@ pub(super) fn vote_to(vote: &Vote) -> v1::RaftVote {
 }
 
 pub(super) fn vote_from(vote: Option<v1::RaftVote>) -> Result<Vote, CodecError> {
-    let v1::RaftVote { term, node, committed } = needed("vote", vote)?;
+    let v1::RaftVote { term, node, committed } = required("vote", vote)?;
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+fn required<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { field })
 }
 
@@ -78,7 +79,8 @@ pub(super) fn vote_request_from(
     request: v1::RaftVoteRequest,
     current: Vote,
 ) -> Result<VoteRequest<Types>, CodecError> {
-    let mut decoded = VoteRequest::<Types>::new(vote_from(request.vote)?, request.last.map(id_from));
+    let mut decoded =
+        VoteRequest::<Types>::new(vote_from(request.vote)?, request.last.map(id_from));
     let is_next_term = current.leader_id.term.checked_add(1) == Some(decoded.vote.leader_id.term);
     decoded.leadership_transfer_from =
         (request.is_leadership_transfer && is_next_term).then_some(current);
@@ -130,7 +132,7 @@ pub(super) fn append_from(
     let mut next = prev_log_id.as_ref().map_or(0, |id| id.index().saturating_add(1));
     let mut entries = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
-        let id = id_from(needed("log ID", entry.id)?);
+        let id = id_from(required("log ID", entry.id)?);
         if id.index() != next {
             return Err(CodecError::Range { field: "log ID" });
         }
@@ -146,28 +148,28 @@ pub(super) fn append_from(
 }
 
 pub(super) fn appended_to(result: &AppendResult<Types>) -> v1::RaftAppendResponse {
-    use v1::raft_append_response::Answer;
+    use v1::raft_append_response::Outcome;
     let outcome = match result {
-        Ok(last_id) => Answer::Appended(v1::RaftAppended { upto: last_id.as_ref().map(id_to) }),
+        Ok(last_id) => Outcome::Appended(v1::RaftAppended { upto: last_id.as_ref().map(id_to) }),
         Err(AppendError::Conflict { log_id: expected, hint: _ }) => {
-            Answer::Conflict(v1::RaftConflict { expected: Some(id_to(expected)) })
+            Outcome::Conflict(v1::RaftConflict { expected: Some(id_to(expected)) })
         }
-        Err(AppendError::HigherVote(vote)) => Answer::HigherVote(vote_to(vote)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to(vote)),
     };
-    v1::RaftAppendResponse { answer: Some(outcome) }
+    v1::RaftAppendResponse { outcome: Some(outcome) }
 }
 
 pub(super) fn appended_from(
     response: v1::RaftAppendResponse,
 ) -> Result<AppendResult<Types>, CodecError> {
-    use v1::raft_append_response::Answer;
-    Ok(match needed("answer", response.answer)? {
-        Answer::Appended(appended) => Ok(appended.upto.map(id_from)),
-        Answer::Conflict(conflict) => {
-            let expected = needed("expected", conflict.expected)?;
+    use v1::raft_append_response::Outcome;
+    Ok(match required("outcome", response.outcome)? {
+        Outcome::Appended(appended) => Ok(appended.upto.map(id_from)),
+        Outcome::Conflict(conflict) => {
+            let expected = required("expected", conflict.expected)?;
             Err(AppendError::Conflict { log_id: id_from(expected), hint: None })
         }
-        Answer::HigherVote(vote) => Err(AppendError::HigherVote(vote_from(Some(vote))?)),
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from(Some(vote))?)),
     })
 }
 

@@ -22,8 +22,8 @@ pub struct Group {
     pub(crate) path: PathBuf,
     pub(crate) is_v2: bool,
     /// Settings for the parent group, which contains all tasks.
-    pub(crate) of_all: Vec<Setting>,
-    pub(crate) of_task: Vec<Setting>,
+    pub(crate) parent_settings: Vec<Setting>,
+    pub(crate) task_settings: Vec<Setting>,
     /// Ports that the task may neither connect to nor listen on.
     pub(crate) closed_ports: Vec<u16>,
     /// Ports that the task may not listen on.
@@ -43,7 +43,7 @@ pub(crate) struct GroupError {
     pub(crate) source: io::Error,
 }
 
-fn at(subject: &str) -> impl FnOnce(io::Error) -> GroupError {
+fn group_error(subject: &str) -> impl FnOnce(io::Error) -> GroupError {
     move |source| GroupError { subject: subject.to_owned(), source }
 }
 
@@ -69,7 +69,7 @@ impl Setting {
 }
 
 impl Group {
-    fn all(&self) -> &Path {
+    fn parent_path(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
@@ -77,20 +77,26 @@ impl Group {
     pub(crate) fn create(&self) -> Result<(), GroupError> {
         let mut attempts =
             (0..CREATE_ATTEMPTS_MAX).map(|_| DirBuilder::new().recursive(true).create(&self.path));
-        let created = attempts
-            .find(|attempt| !attempt.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
-        created.unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
-            .map_err(at(&self.path.to_string_lossy()))?;
-        for (group, settings) in [(self.all(), &self.of_all), (&self.path, &self.of_task)] {
+        let created = attempts.find(|attempt| {
+            !attempt.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        });
+        created
+            .unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
+            .map_err(group_error(&self.path.to_string_lossy()))?;
+        for (group, settings) in
+            [(self.parent_path(), &self.parent_settings), (&self.path, &self.task_settings)]
+        {
             // Make the group readable, because runtimes such as the JVM read their limits from it.
-            fs::set_permissions(group, fs::Permissions::from_mode(0o755)).map_err(at("chmod"))?;
+            fs::set_permissions(group, fs::Permissions::from_mode(0o755))
+                .map_err(group_error("chmod"))?;
             settings.iter().try_for_each(|setting| self.set(group, setting))?;
         }
         let unbindable = [self.closed_ports.as_slice(), &self.reserved_ports].concat();
         if unbindable.is_empty() {
             return Ok(());
         }
-        close_ports(&self.path, &unbindable, &self.closed_ports).map_err(at("blocking the node port"))
+        close_ports(&self.path, &unbindable, &self.closed_ports)
+            .map_err(group_error("blocking the node port"))
     }
 
     fn set(&self, group: &Path, setting: &Setting) -> Result<(), GroupError> {
@@ -98,7 +104,7 @@ impl Group {
             // cgroup v1 cannot lower a limit below current usage, so the previous daemon's tasks
             // keep their limit.
             Err(error) if error.kind() == ErrorKind::ResourceBusy && !self.is_v2 => Ok(()),
-            written => written.map_err(at(&setting.file)),
+            written => written.map_err(group_error(&setting.file)),
         }
     }
 
@@ -107,7 +113,7 @@ impl Group {
         // On cgroup v1, move only the current thread. That needs no synchronization with other
         // CPUs, whereas moving a whole process takes milliseconds.
         let file = if self.is_v2 { "cgroup.procs" } else { "tasks" };
-        Setting::new(file, 0).write(&self.path).map_err(at(file))
+        Setting::new(file, 0).write(&self.path).map_err(group_error(file))
     }
 
     /// Returns whether the OOM killer has killed a process in the group.
@@ -134,10 +140,14 @@ impl Group {
     /// Removes the group and its parent. The kernel keeps any group that is still in use.
     pub fn remove(&self) {
         fs::remove_dir(&self.path).ok();
-        fs::remove_dir(self.all()).ok();
+        fs::remove_dir(self.parent_path()).ok();
     }
 }
 
-pub(super) fn close_ports(group: &Path, bind_ports: &[u16], connect_ports: &[u16]) -> io::Result<()> {
+pub(super) fn close_ports(
+    group: &Path,
+    bind_ports: &[u16],
+    connect_ports: &[u16],
+) -> io::Result<()> {
     filters::close_ports(File::open(group)?.as_fd(), bind_ports, connect_ports)
 }

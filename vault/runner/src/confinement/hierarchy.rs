@@ -32,7 +32,8 @@ impl Controller {
     }
 
     fn parse_list(names: &str) -> Vec<Self> {
-        let is_listed = |controller: &Self| names.split([',', ' ', '\n']).any(|word| word == controller.word());
+        let is_listed =
+            |controller: &Self| names.split([',', ' ', '\n']).any(|word| word == controller.word());
         Self::ALL.into_iter().filter(is_listed).collect()
     }
 }
@@ -76,7 +77,8 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
         })?;
         // If this process is already in the daemon's child group, use the parent as the base. This
         // happens when a supervisor that was moved there starts the next daemon.
-        let base = mount.join(relative.parent().filter(|_| relative.ends_with(DAEMON)).unwrap_or(relative));
+        let base = mount
+            .join(relative.parent().filter(|_| relative.ends_with(DAEMON)).unwrap_or(relative));
         Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
     };
     groups.lines().filter_map(parse_line).collect()
@@ -114,7 +116,8 @@ impl Hierarchy {
 
     /// Returns the setting that enables the controllers for a group's children, if one is needed.
     pub(super) fn delegation(&self) -> Option<Setting> {
-        let names: Vec<_> = self.controllers.iter().map(|controller| format!("+{}", controller.word())).collect();
+        let names: Vec<_> =
+            self.controllers.iter().map(|controller| format!("+{}", controller.word())).collect();
         (self.is_v2 && !names.is_empty())
             .then(|| Setting::new("cgroup.subtree_control", names.join(" ")))
     }
@@ -141,7 +144,8 @@ impl Hierarchy {
     /// to services. Adding children to any other group would prevent systemd from running the
     /// service's reload command in that group.
     fn is_ours(&self, processes: &str) -> bool {
-        let has_xattr = |attribute| rustix::fs::getxattr(&self.base, attribute, &mut [0; 8]).is_ok();
+        let has_xattr =
+            |attribute| rustix::fs::getxattr(&self.base, attribute, &mut [0; 8]).is_ok();
         let is_cofferd = |process| {
             fs::read_to_string(format!("/proc/{process}/comm"))
                 .is_ok_and(|name| name.starts_with("cofferd"))
@@ -153,7 +157,7 @@ impl Hierarchy {
     }
 
     /// Returns the lowest limit among the daemon's group and its ancestors.
-    pub(super) fn bound(&self, controller: Controller) -> Option<u64> {
+    pub(super) fn inherited_limit(&self, controller: Controller) -> Option<u64> {
         let file = match (controller, self.is_v2) {
             (Controller::Memory, true) => "memory.max",
             (Controller::Memory, false) => "memory.limit_in_bytes",
@@ -194,7 +198,8 @@ mod tests {
             ),
             ("2:cpu,cpuacct:/elsewhere\n1:pids:/", v1, &[]),
         ] {
-            let bases: Vec<_> = parse(groups, mounts).into_iter().map(|hierarchy| hierarchy.base).collect();
+            let bases: Vec<_> =
+                parse(groups, mounts).into_iter().map(|hierarchy| hierarchy.base).collect();
             assert_eq!(bases, expected.iter().map(PathBuf::from).collect::<Vec<_>>(), "{groups}");
         }
     }

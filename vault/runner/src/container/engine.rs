@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::volume::OnRotation;
-use coffer_core::service::{Port, Protocol, Signal, Word};
+use coffer_core::service::{Keyword, Port, Protocol, Signal};
 use coffer_http::next;
 use coffer_http::unix::{JSON, Local, LocalError, quoted};
 use hyper::Method;
@@ -23,7 +23,7 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a container may take to stop and start, including its own grace period.
-const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
+const ACTION_TIMEOUT: Duration = Duration::from_mins(5);
 /// The label with which a container opts in to an action when its secrets are rotated. The value is
 /// `restart` or the name of a signal.
 const OPT_IN: &str = "coffer.on-rotation";
@@ -93,13 +93,13 @@ impl Engine {
         // Without `noOverwriteDirNonDir`, a symlink in the archive could replace a directory, along
         // with everything that is mounted below it.
         let path = format!("/containers/{container}/archive?path=/&noOverwriteDirNonDir=1");
-        self.local.answer(Method::PUT, &path, (TAR, archive), UNPACK_MAX).await.map(drop)
+        self.local.fetch(Method::PUT, &path, (TAR, archive), UNPACK_MAX).await.map(drop)
     }
 
     /// Checks that the engine responds promptly.
     pub async fn ping(&self) -> Result<(), LocalError> {
         let empty_body = (JSON, String::new());
-        self.local.answer(Method::GET, "/_ping", empty_body, ENGINE_RESPONSE_TIMEOUT).await.map(drop)
+        self.local.fetch(Method::GET, "/_ping", empty_body, ENGINE_RESPONSE_TIMEOUT).await.map(drop)
     }
 
     /// Sends a signal to a container's init process. A container that has exited cannot be
@@ -127,7 +127,7 @@ impl Engine {
         while let Some(data) = next(&mut response).await? {
             for part in data.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(part);
-                refuse_error(&mut line)?;
+                check_progress_line(&mut line)?;
             }
             line.truncate(crate::limits::SPEC_BYTES_MAX);
         }
@@ -161,7 +161,12 @@ impl Engine {
             })
         };
         let listed = self.list("", json!({"id": [container]})).await?.into_iter().next();
-        Ok(listed.and_then(|container| container.ports).into_iter().flatten().filter_map(to_port).collect())
+        Ok(listed
+            .and_then(|container| container.ports)
+            .into_iter()
+            .flatten()
+            .filter_map(to_port)
+            .collect())
     }
 
     async fn list(
@@ -190,9 +195,9 @@ impl Engine {
 
     /// Starts, stops or restarts a container, depending on `verb`, and waits until the engine has
     /// finished.
-    pub async fn order(&self, container: &str, verb: &str) -> Result<(), LocalError> {
+    pub async fn run_action(&self, container: &str, verb: &str) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/{verb}");
-        self.local.answer(Method::POST, &path, (JSON, String::new()), ORDER_TIMEOUT).await.map(drop)
+        self.local.fetch(Method::POST, &path, (JSON, String::new()), ACTION_TIMEOUT).await.map(drop)
     }
 
     /// Lists the containers, running or not, that use a driver's volumes.
@@ -224,8 +229,10 @@ impl Engine {
         let filters = json!({"label": [format!("{NODE_LABEL}={node_id}")]});
         let mut outcome = Ok(());
         for ListedContainer { id, labels, .. } in self.list("all=1&", filters).await? {
-            let task =
-                labels.as_ref().and_then(|labels| labels.get(TASK_LABEL)).map_or("", String::as_str);
+            let task = labels
+                .as_ref()
+                .and_then(|labels| labels.get(TASK_LABEL))
+                .map_or("", String::as_str);
             if !is_active(task) {
                 tracing::warn!(task, "removing an orphaned container");
                 // Keep going if one removal fails.
@@ -253,7 +260,7 @@ fn users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
 
 /// Checks one line of an image pull's progress output, and fails if the line reports an error. A
 /// complete line is cleared from the buffer, and an incomplete one is left there.
-fn refuse_error(line: &mut Vec<u8>) -> Result<(), LocalError> {
+fn check_progress_line(line: &mut Vec<u8>) -> Result<(), LocalError> {
     if !line.ends_with(b"\n") {
         return Ok(());
     }

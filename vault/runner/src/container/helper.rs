@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::engine::{Engine, RETRY_DELAY};
 use super::plan::Plan;
 use super::staging::StagedMounts;
-use super::{links, output, test_of};
+use super::{health_check_command, links, output};
 use crate::async_channel::AsyncChannel;
 use crate::channel::Message;
 use crate::control::{Report, Request, TaskEnd};
@@ -93,14 +93,14 @@ async fn run_container(
     registry: String,
     mounts: TaskMounts,
 ) -> Result<Option<TaskEnd>, HelperError> {
-    let CreatedContainer { container, warnings, check, placed: staged } = tokio::select! {
+    let CreatedContainer { container, warnings, check, staged } = tokio::select! {
         created = create(engine, plan, registry, mounts) => created?,
         // No message is expected yet, so this means that the socket has closed.
         _ = daemon.receive() => return Ok(None),
     };
     let mut plan = plan.clone();
     if plan.test.is_empty() {
-        plan.test = test_of(&check);
+        plan.test = health_check_command(&check);
     }
     let check = if check.is_null() { String::new() } else { check.to_string() };
     let report = Report::Created { container: container.clone(), warnings, check };
@@ -125,7 +125,7 @@ struct CreatedContainer {
     warnings: String,
     /// The image's health check, or null if it is not used.
     check: Value,
-    placed: StagedMounts,
+    staged: StagedMounts,
 }
 
 async fn create(
@@ -145,7 +145,7 @@ async fn create(
     };
     drop(registry);
     let check = image["Config"]["Healthcheck"].clone();
-    let check = if plan.uses_own_test { check } else { Value::Null };
+    let check = if plan.uses_image_test { check } else { Value::Null };
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
     let engine_pid = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
@@ -154,7 +154,8 @@ async fn create(
     let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
     let path = format!("/containers/create?name={}", quoted(&plan.name));
     let response = engine.local.call(Method::POST, &path, Some(body)).await?;
-    let container = response["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
+    let container =
+        response["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
     if !plan.links.is_empty() {
         let links = links::archive(&plan.links).map_err(HelperError::Mount)?;
         engine.unpack(&container, links).await?;
@@ -166,7 +167,7 @@ async fn create(
         warnings.push("the image's health check is too long to be used");
     }
     let check = if is_short { check } else { Value::Null };
-    Ok(CreatedContainer { container, warnings: warnings.join("; "), check, placed: staged })
+    Ok(CreatedContainer { container, warnings: warnings.join("; "), check, staged })
 }
 
 /// Starts the container. Returns its init PID, or 0 if it has already exited.
@@ -247,7 +248,8 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
     loop {
         let request_start = Instant::now();
         let wait_request = async {
-            let mut response = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
+            let mut response =
+                engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
             let mut text = Vec::new();
             while let Some(data) = next(&mut response).await? {
                 text.extend_from_slice(&data);

@@ -29,12 +29,14 @@ impl NetworkPool {
     }
 
     /// Returns the first /24 that does not overlap any subnet in `used_subnets`.
-    fn free(self, used_subnets: &[String]) -> Option<String> {
+    fn free_subnet(self, used_subnets: &[String]) -> Option<String> {
         let Self([a, b]) = self;
         let is_free = |c: &u8| {
             let prefix = format!("{a}.{b}.{c}.");
             let address = IpAddr::from([a, b, *c, 0]);
-            let covers = |subnet: &String| Network::parse(subnet).is_ok_and(|subnet| subnet.contains(address));
+            let covers = |subnet: &String| {
+                Network::parse(subnet).is_ok_and(|subnet| subnet.contains(address))
+            };
             !used_subnets.iter().any(|subnet| subnet.starts_with(&prefix) || covers(subnet))
         };
         (0..=u8::MAX).find(is_free).map(|c| format!("{a}.{b}.{c}.0/24"))
@@ -88,9 +90,11 @@ impl Engine {
             let is_ours = matching.iter().all(|network| network.is_ours());
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
-        let mut used_subnets = on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
+        let mut used_subnets =
+            on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
         used_subnets.extend(existing.into_iter().flat_map(EngineNetwork::subnets));
-        let subnet = pool.free(&used_subnets).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
+        let subnet =
+            pool.free_subnet(&used_subnets).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
         let body = json!({
             "Name": name,
             "Driver": "bridge",
@@ -125,8 +129,10 @@ impl Engine {
         node_id: &str,
         is_needed: impl Fn(&str) -> bool,
     ) -> Result<(), LocalError> {
-        let networks = self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
-        let unused: Vec<_> = networks.into_iter().filter(|network| !is_needed(&network.name)).collect();
+        let networks =
+            self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
+        let unused: Vec<_> =
+            networks.into_iter().filter(|network| !is_needed(&network.name)).collect();
         for EngineNetwork { id, .. } in unused {
             match self.local.call(Method::DELETE, &format!("/networks/{id}"), None).await {
                 Ok(_) | Err(LocalError::Refused { .. }) => {}
@@ -195,8 +201,8 @@ mod tests {
         ];
         let mut used_subnets = on_link(&routes.concat());
         used_subnets.push("10.213.2.128/25".to_owned());
-        assert_eq!(pool.free(&used_subnets).as_deref(), Some("10.213.3.0/24"));
-        assert_eq!(pool.free(&["10.0.0.0/8".to_owned()]), None);
+        assert_eq!(pool.free_subnet(&used_subnets).as_deref(), Some("10.213.3.0/24"));
+        assert_eq!(pool.free_subnet(&["10.0.0.0/8".to_owned()]), None);
         assert_eq!(NetworkPool::parse("10.213.0.0/24").ok(), None);
     }
 }

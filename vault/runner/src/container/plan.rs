@@ -28,7 +28,7 @@ pub(super) struct Plan {
     pub staging_dir: PathBuf,
     pub links: Vec<(String, String)>,
     pub test: Vec<String>,
-    pub uses_own_test: bool,
+    pub uses_image_test: bool,
 }
 
 impl Plan {
@@ -46,7 +46,7 @@ impl Plan {
             staging_dir: spec.staging_dir.clone(),
             links: spec.links.clone(),
             test: spec.test.clone(),
-            uses_own_test: spec.uses_own_test,
+            uses_image_test: spec.uses_image_test,
         };
         let size = plan.encode("").len();
         if size > SPEC_BYTES_MAX { Err(SpecError::TooLarge { size }) } else { Ok(plan) }
@@ -64,7 +64,7 @@ impl Plan {
     /// Encodes the plan with the registry credentials. The credentials are not stored in the plan,
     /// so that a plan is safe to print.
     pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
-        let Self { engine, name, repository, tag, body, staging_dir, links, test, uses_own_test } =
+        let Self { engine, name, repository, tag, body, staging_dir, links, test, uses_image_test } =
             self.clone();
         let link = |(from, to)| wire::Link { from, to };
         message::encode(&wire::ContainerPlan {
@@ -76,7 +76,7 @@ impl Plan {
             staging_dir: staging_dir.into_os_string().into_vec(),
             links: links.into_iter().map(link).collect(),
             test,
-            uses_own_test,
+            uses_own_test: uses_image_test,
             registry: registry.to_owned(),
         })
     }
@@ -93,7 +93,7 @@ impl Plan {
             staging_dir: path(message.staging_dir),
             links: message.links.into_iter().map(|link| (link.from, link.to)).collect(),
             test: message.test,
-            uses_own_test: message.uses_own_test,
+            uses_image_test: message.uses_own_test,
         };
         Ok((plan, message.registry))
     }
@@ -170,7 +170,7 @@ mod tests {
             links: vec![("/etc/nginx.conf".to_owned(), "/run/configs/1-nginx.conf".to_owned())],
             staging_dir: "/run/coffer/ways/x".into(),
             test: vec!["true".to_owned()],
-            uses_own_test: true,
+            uses_image_test: true,
         }
     }
 

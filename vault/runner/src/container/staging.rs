@@ -66,7 +66,8 @@ fn put(staging_dir: &Path, TaskMounts { secrets, configs }: TaskMounts) -> io::R
     // Make the mount private, or the secrets would propagate to every namespace that receives this
     // host's mounts.
     rustix::mount::mount_change(staging_dir, MountPropagationFlags::PRIVATE)?;
-    for (mount, mount_point) in [Some(secrets), configs].into_iter().zip(Plan::staged_paths(staging_dir))
+    for (mount, mount_point) in
+        [Some(secrets), configs].into_iter().zip(Plan::staged_paths(staging_dir))
     {
         let Some(mount) = mount else { continue };
         fs::create_dir(&mount_point)?;

@@ -165,7 +165,7 @@ struct Reaper<'a> {
     spec: &'a CheckedSpec,
     command: Pid,
     /// Becomes readable when a child exits.
-    ends: OwnedFd,
+    sigchld_fd: OwnedFd,
     check: SideCommand<'a>,
     notification: SideCommand<'a>,
 }
@@ -185,7 +185,7 @@ impl<'a> Reaper<'a> {
         let idle = |outcome| SideCommand { spec, outcome, running: None, queued: None };
         let check = idle(|number, end| Report::Probed { number, end });
         let notification = idle(|number, end| Report::Notified { number, end });
-        Ok(Self { spec, command, ends: sys::sigchld_fd()?, check, notification })
+        Ok(Self { spec, command, sigchld_fd: sys::sigchld_fd()?, check, notification })
     }
 
     fn serve(&mut self) -> ExitCode {
@@ -196,7 +196,7 @@ impl<'a> Reaper<'a> {
                 break end;
             }
             let upstream = upstream();
-            let mut poll_fds = vec![PollFd::new(&self.ends, PollFlags::IN)];
+            let mut poll_fds = vec![PollFd::new(&self.sigchld_fd, PollFlags::IN)];
             if is_connected {
                 poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
             }
@@ -206,7 +206,7 @@ impl<'a> Reaper<'a> {
             let has_request = poll_fds.get(1).is_some_and(|fd| !fd.revents().is_empty());
             drop(poll_fds);
             // Discard one signal record. `wait` provides the same information.
-            rustix::io::read(&self.ends, &mut [0; 128]).ok();
+            rustix::io::read(&self.sigchld_fd, &mut [0; 128]).ok();
             if has_request {
                 is_connected = self.handle_request();
             }
@@ -296,7 +296,9 @@ impl SideCommand<'_> {
 
     /// Reports the outcome if the reaped process was this command.
     fn reaped(&mut self, pid: Pid, status: WaitStatus) {
-        let Some((number, _)) = self.running.take_if(|(_, running_pid)| *running_pid == pid) else { return };
+        let Some((number, _)) = self.running.take_if(|(_, running_pid)| *running_pid == pid) else {
+            return;
+        };
         report(&(self.outcome)(number, exit_status_of(status)), &[]).ok();
         if let Some((number, argv)) = self.queued.take() {
             self.start(number, argv);

@@ -97,7 +97,7 @@ fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure
     }
     if let Some(Resolver { path, file }) = resolver {
         let subject = path.to_string_lossy().into_owned();
-        place_file(&path).at(LaunchStep::Resolver, &subject)?;
+        create_mount_point(&path).at(LaunchStep::Resolver, &subject)?;
         attach(file, &path).at(LaunchStep::Resolver, &subject)?;
         seal(&path, MountFlags::BIND).at(LaunchStep::Resolver, &subject)?;
     }
@@ -144,7 +144,7 @@ fn seal(path: impl rustix::path::Arg, flags: MountFlags) -> Result<(), Errno> {
     rustix::mount::mount_remount(path, READ_ONLY.union(flags), c"")
 }
 
-fn place_file(path: &Path) -> Result<(), Errno> {
+fn create_mount_point(path: &Path) -> Result<(), Errno> {
     let directory = path.parent().unwrap_or(path);
     std::fs::create_dir_all(directory)
         .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::INVAL))?;

@@ -137,9 +137,11 @@ impl Helper {
     }
 
     fn wait(&self, is_daemon_alive: bool) -> Result<Ready, Failure> {
-        let remaining = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let remaining =
+            self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         // Round up, because waking early would only cause another wait.
-        let remaining = remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
+        let remaining =
+            remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
         let remaining = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
         let upstream = upstream();
         let no_events = PollFlags::empty();
@@ -155,7 +157,8 @@ impl Helper {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(Failure::new(LaunchStep::Message, "poll", errno)),
         }
-        let is_ready = |index: usize| poll_fds.get(index).is_some_and(|fd| !fd.revents().is_empty());
+        let is_ready =
+            |index: usize| poll_fds.get(index).is_some_and(|fd| !fd.revents().is_empty());
         Ok(Ready {
             init_ended: is_ready(0),
             init_readable: self.init_socket.is_some() && is_ready(1),

@@ -33,7 +33,8 @@ fn streams_do_not_mix() {
     ring.push(Stream::Stdout, 1, b"out");
     ring.push(Stream::Stderr, 2, b"err\n");
     ring.push(Stream::Stdout, 3, b"put\n");
-    let lines: Vec<_> = ring.tail(9).map(|line| (line.position, line.stream, line.at_nanos)).collect();
+    let lines: Vec<_> =
+        ring.tail(9).map(|line| (line.position, line.stream, line.at_nanos)).collect();
     assert_eq!(lines, [(0, Stream::Stderr, 2), (1, Stream::Stdout, 1)]);
     assert_eq!(texts(ring.tail(9)), ["err", "output"]);
 }

@@ -44,7 +44,7 @@ impl SupervisorClient {
                 Err(Errno::BADMSG | Errno::MSGSIZE) => continue,
                 result => result?,
             };
-            let Some(ReceivedMessage { word: message, files }) = received else {
+            let Some(ReceivedMessage { message, files }) = received else {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             };
             match message {

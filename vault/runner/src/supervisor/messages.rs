@@ -60,7 +60,7 @@ pub(crate) fn send_message(
 
 /// A received message and its descriptors.
 pub struct ReceivedMessage {
-    pub word: SupervisorMessage,
+    pub message: SupervisorMessage,
     pub files: Vec<OwnedFd>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn receive_message(
 ) -> Result<Option<ReceivedMessage>, Errno> {
     let Some(datagram) = channel::receive(socket, wait)? else { return Ok(None) };
     let message = SupervisorMessage::decode(&datagram.bytes).map_err(|_| Errno::BADMSG)?;
-    Ok(Some(ReceivedMessage { word: message, files: datagram.descriptors }))
+    Ok(Some(ReceivedMessage { message, files: datagram.descriptors }))
 }
 
 #[cfg(test)]

@@ -26,7 +26,8 @@ impl Pulse {
         let weak = Arc::downgrade(&last_response);
         let probe_loop = move || {
             while weak.upgrade().is_some() {
-                let last_response = Some(&weak).filter(|_| is_answered(&root)).and_then(Weak::upgrade);
+                let last_response =
+                    Some(&weak).filter(|_| is_answered(&root)).and_then(Weak::upgrade);
                 last_response.as_deref().map(set);
                 std::thread::sleep(PROBE_INTERVAL);
             }
@@ -36,7 +37,7 @@ impl Pulse {
     }
 
     /// Resets the timer, because a daemon is serving again.
-    pub(super) fn heard(&self) {
+    pub(super) fn reset(&self) {
         set(&self.0);
     }
 

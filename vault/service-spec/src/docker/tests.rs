@@ -16,7 +16,8 @@ fn texts(text: &str) -> Vec<String> {
 /// Returns container options with every field set.
 fn options() -> ContainerOptions {
     let pairs = || [("a".to_owned(), "b".to_owned())].into();
-    let mount_at = |target: &str, source| Mount { target: target.to_owned(), is_read_only: true, source };
+    let mount_at =
+        |target: &str, source| Mount { target: target.to_owned(), is_read_only: true, source };
     let volume = Volume {
         name: "data".to_owned(),
         skips_copy: true,
@@ -27,7 +28,10 @@ fn options() -> ContainerOptions {
     ContainerOptions {
         labels: Labels::parse(pairs()).unwrap(),
         mounts: vec![
-            mount_at("/a", Source::Bind { path: "/srv".to_owned(), propagation: "rslave".to_owned() }),
+            mount_at(
+                "/a",
+                Source::Bind { path: "/srv".to_owned(), propagation: "rslave".to_owned() },
+            ),
             mount_at("/b", Source::Volume(volume)),
             mount_at("/c", Source::Tmpfs { bytes: 4096, mode: 0o700 }),
         ],
@@ -74,7 +78,7 @@ fn certificate() -> CertificateGrant {
 }
 
 /// Returns a spec with every field set, including Coffer's extensions.
-fn whole() -> ServiceSpec {
+fn full_spec() -> ServiceSpec {
     let id = ObjectId::from_entropy([1; 17]).to_string();
     let file = |version| RawFileOptions { target: "t", uid: "", gid: "7", mode: 0o400, version };
     let mut task = TaskSpec {
@@ -92,7 +96,7 @@ fn whole() -> ServiceSpec {
         ],
         stop: Stop { signal: Signal::parse("HUP").unwrap(), grace_ns: 5 },
         follow: Follow::Live(Some(Signal::TERM)),
-        health: Some(Health { retries: 7, start_period_ns: 9, ..Health::of(texts("true")) }),
+        health: Some(Health { retries: 7, start_period_ns: 9, ..Health::new(texts("true")) }),
         delivery: Delivery::Memory,
         forced: 2,
         certificates: vec![certificate(), CertificateGrant::new("web")],
@@ -100,12 +104,12 @@ fn whole() -> ServiceSpec {
     };
     let image = "busybox:latest".to_owned();
     let user = "app".to_owned();
-    let start = Start { image, entrypoint: texts("sh"), user, options: options() };
+    let start = LaunchSettings { image, entrypoint: texts("sh"), user, options: options() };
     task.set_start(start).unwrap();
     let placement =
         Placement::parse(&texts("node.role==worker"), &texts("spread=node.labels.rack"));
     let platform = Platform { os: "linux".to_owned(), architecture: "amd64".to_owned() };
-    let placement = placement.and_then(|placement| placement.on(vec![platform]));
+    let placement = placement.and_then(|placement| placement.with_platforms(vec![platform]));
     let rules = |failures_permille, order| UpdateRules {
         parallelism: 0,
         delay_ns: 4,
@@ -149,7 +153,7 @@ fn without_extensions(mut json: Value) -> Value {
 
 #[test]
 fn spec_round_trips_through_docker_json() {
-    let full = whole();
+    let full = full_spec();
     let json = spec(&full);
     assert_eq!(reread(&json, Some(&full)), Ok(full.clone()), "{json}");
     assert_eq!(reread(&json, None).unwrap().task.certificates, full.task.certificates);
@@ -175,7 +179,8 @@ fn spec_round_trips_through_docker_json() {
 #[test]
 fn inspect_output_uses_swarm_fields() {
     let mut task = TaskSpec { command: texts("true"), ..TaskSpec::default() };
-    task.set_start(Start { user: "1000:50".to_owned(), ..Start::default() }).unwrap();
+    task.set_start(LaunchSettings { user: "1000:50".to_owned(), ..LaunchSettings::default() })
+        .unwrap();
     let json = spec(&ServiceSpec::of(ServiceName::parse("web").unwrap(), task));
     assert_eq!(
         json["TaskTemplate"]["ContainerSpec"],
@@ -253,7 +258,7 @@ fn command_ignores_tty_and_log_driver_with_warning() {
         json!({ "ContainerSpec": { "Args": ["x"], "TTY": true }, "LogDriver": { "Name": "none" } });
     let parsed =
         read(JsonObject::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
-    assert_eq!(parsed.spec.task.start(), Start::default());
+    assert_eq!(parsed.spec.task.start(), LaunchSettings::default());
     assert!(
         parsed.warnings[0].starts_with("log driver, terminal and stdin options do not apply"),
         "{:?}",
@@ -264,7 +269,8 @@ fn command_ignores_tty_and_log_driver_with_warning() {
 // Covers case 5 in docs/attacks.md.
 #[test]
 fn changing_a_files_mode_keeps_its_field() {
-    let existing = Grant { field: FieldName::parse("f").ok(), ..whole().task.grants[0].clone() };
+    let existing =
+        Grant { field: FieldName::parse("f").ok(), ..full_spec().task.grants[0].clone() };
     let mut json = grant(&existing);
     assert_eq!(json.as_object_mut().unwrap().remove("SecretField"), Some("f".into()));
     json["File"]["Mode"] = 0o440.into();

@@ -95,7 +95,7 @@ fn disk_keys_can_be_added_and_removed() {
         "nothing changes until the change is applied"
     );
     let file = change.file.clone();
-    key.take(change);
+    key.apply(change);
     let parsed = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
     for disk_key in [&key, &parsed] {
         assert_eq!((disk_key.expose(), disk_key.newest()), (&[2; 32], 1));
@@ -105,7 +105,7 @@ fn disk_keys_can_be_added_and_removed() {
     }
     let change = parsed.without_before(1, &mut nonces()).unwrap();
     let file = change.file.clone();
-    parsed.take(change);
+    parsed.apply(change);
     assert_eq!((parsed.first_kept(), parsed.newest()), (1, 1));
     let reparsed = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
     assert_eq!(reparsed.all(), [(0, &[2; 32])]);
@@ -118,7 +118,7 @@ fn key_count_is_capped() {
     let key = DiskKey::filled(|bytes| bytes.fill(0)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(1);
     for _ in 0..2 * DISK_KEYS_MAX {
-        key.take(key.change(None, Some(&fill), &mut nonces()).unwrap());
+        key.apply(key.change(None, Some(&fill), &mut nonces()).unwrap());
     }
     let file = key.to_file(&mut nonces());
     assert_eq!(key.newest() + 1, usize::from(DISK_KEYS_MAX));

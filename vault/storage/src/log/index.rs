@@ -11,7 +11,7 @@ use super::LogKey;
 use super::format::{BATCH_ALIGN, segment_name};
 use super::record::{Position, Record, decode};
 use super::window::{BATCH_CHUNK_BYTES, Window};
-use crate::folder::Folder;
+use crate::dir::Dir;
 
 /// The index of the first entry in every batch, grouped by segment, oldest first.
 #[derive(Clone, Default)]
@@ -53,7 +53,7 @@ impl Index {
     }
 
     /// Records the final size of the newest segment.
-    pub(super) fn expires_at(&self, bytes: u64) {
+    pub(super) fn set_final_size(&self, bytes: u64) {
         if let Some(newest) = self.0.lock().back_mut() {
             newest.bytes = bytes;
         }
@@ -101,7 +101,7 @@ impl Index {
 
     /// Returns the first entry in the last `bytes` bytes of the log, or `None` if the log is
     /// shorter.
-    fn first_of_last(&self, bytes: u64) -> Option<u64> {
+    fn first_in_tail(&self, bytes: u64) -> Option<u64> {
         let block_bytes = u64::try_from(BATCH_ALIGN).expect("sizes fit in 64 bits");
         let segments = self.0.lock();
         let batches = segments.iter().rev().flat_map(|segment| {
@@ -145,7 +145,9 @@ impl Index {
             let split = segment.batches.partition_point(|(first, _)| *first <= index);
             next = segment.batches.get(split).map_or(next, |(first, _)| *first);
             let IndexedSegment { number, salt, generation, .. } = *segment;
-            if let Some((_, block)) = split.checked_sub(1).and_then(|slot| segment.batches.get(slot)) {
+            if let Some((_, block)) =
+                split.checked_sub(1).and_then(|slot| segment.batches.get(slot))
+            {
                 return Some(BatchLocation { number, salt, generation, block: *block, next });
             }
         }
@@ -158,7 +160,7 @@ impl Index {
     /// single entry is larger. Entries that were purged concurrently are omitted.
     pub(super) fn read(
         &self,
-        dir: &dyn Folder,
+        dir: &dyn Dir,
         key: &LogKey,
         range: Range<u64>,
         bytes_max: usize,
@@ -174,7 +176,8 @@ impl Index {
                 Err(error) => return Err(error),
             };
             let batch_range = next..range.end.min(location.next);
-            let batch = batch.into_iter().filter(|(position, _)| batch_range.contains(&position.index));
+            let batch =
+                batch.into_iter().filter(|(position, _)| batch_range.contains(&position.index));
             match collected.take(batch) {
                 Some(last) => next = last + 1,
                 None => break,
@@ -211,7 +214,7 @@ impl BoundedEntries {
 
 /// Reads a batch's entries, applying any truncations within the batch.
 fn entries_at(
-    dir: &dyn Folder,
+    dir: &dyn Dir,
     key: &LogKey,
     location: &BatchLocation,
 ) -> io::Result<Vec<(Position, Vec<u8>)>> {
@@ -241,14 +244,14 @@ fn entries_at(
 /// A reader for entries on disk, which can be used while the log is being written.
 #[derive(Clone)]
 pub struct LogReader {
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     key: LogKey,
     index: Index,
 }
 
 impl LogReader {
-    pub(super) fn new(dir: Arc<dyn Folder>, key: LogKey, index: Index) -> Self {
-        Self { folder: dir, key, index }
+    pub(super) fn new(dir: Arc<dyn Dir>, key: LogKey, index: Index) -> Self {
+        Self { dir, key, index }
     }
 
     /// Reads the flushed entries in `range`, in order. Returns at most `bytes_max` bytes, unless a
@@ -258,7 +261,7 @@ impl LogReader {
         range: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<(Position, Vec<u8>)>> {
-        self.index.read(self.folder.as_ref(), &self.key, range, bytes_max)
+        self.index.read(self.dir.as_ref(), &self.key, range, bytes_max)
     }
 
     /// Returns the oldest disk key generation that the log still uses.
@@ -275,6 +278,6 @@ impl LogReader {
     /// Returns the entry just before the last `bytes` bytes of the log, or `None` if the log is
     /// shorter.
     pub fn before_last(&self, bytes: u64) -> Option<u64> {
-        self.index.first_of_last(bytes)?.checked_sub(1)
+        self.index.first_in_tail(bytes)?.checked_sub(1)
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::LogKey;
 use super::error::{LogError, io_error};
 use super::format::segment_name;
-use crate::folder::{Folder, StoredFile, replace};
+use crate::dir::{Dir, StoredFile, replace};
 use crate::seal::{FileError, FileFormat, array, open_file, seal_file};
 
 const FORM: FileFormat = FileFormat { magic: b"COFFMRK1", version: 1 };
@@ -27,14 +27,14 @@ const NAME: &str = "mark";
 /// The location of the mark file.
 #[derive(Clone)]
 pub struct MarkFile {
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
     pub name: String,
 }
 
 /// An open mark file.
 pub(super) struct Mark {
     file: Arc<dyn StoredFile>,
-    place: MarkFile,
+    location: MarkFile,
 }
 
 fn slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
@@ -65,7 +65,7 @@ impl MarkFile {
     /// Checks the mark against the newest segment on disk. Fails if a segment is missing or the
     /// mark is damaged.
     pub(super) fn check(&self, key: &LogKey, newest: u64) -> Result<(), LogError> {
-        let file = match self.folder.read(&self.name) {
+        let file = match self.dir.read(&self.name) {
             Ok(file) => file,
             // The first segment may exist before the mark does.
             Err(error) if error.kind() == io::ErrorKind::NotFound && newest <= 1 => return Ok(()),
@@ -99,8 +99,8 @@ impl MarkFile {
     /// Atomically writes a new mark file with `newest` in both slots.
     pub(super) fn renew(&self, key: &LogKey, newest: u64, random: [u8; 32]) -> io::Result<Mark> {
         let slot = slot(key, newest, random);
-        replace(self.folder.as_ref(), &self.name, &[slot.as_slice(), &slot].concat())?;
-        Ok(Mark { file: self.folder.open(&self.name)?, place: self.clone() })
+        replace(self.dir.as_ref(), &self.name, &[slot.as_slice(), &slot].concat())?;
+        Ok(Mark { file: self.dir.open(&self.name)?, location: self.clone() })
     }
 }
 
@@ -115,12 +115,12 @@ impl Mark {
 
     /// Rewrites both slots under the newest disk key, so that older keys can be dropped.
     pub(super) fn reseal(&mut self, key: &LogKey, newest: u64, random: [u8; 32]) -> io::Result<()> {
-        *self = self.place.renew(key, newest, random)?;
+        *self = self.location.renew(key, newest, random)?;
         Ok(())
     }
 
     /// Returns the file name, for error messages.
     pub(super) fn name(&self) -> &str {
-        &self.place.name
+        &self.location.name
     }
 }

@@ -16,7 +16,7 @@ use super::index::Index;
 use super::record::{OpeningRecord, Position, Record, Vote, decode};
 use super::window::{SCAN_CHUNK_BYTES, Window};
 use super::{EntryVisitor, LogLocation};
-use crate::folder::Folder;
+use crate::dir::Dir;
 
 /// A partially written final batch, which was never acknowledged and has been discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub(super) struct VerifiedLog {
 
 /// Reads and verifies a whole log, keeping up to `keep_bytes` of the newest entries in memory.
 pub(super) fn read(
-    dir: &dyn Folder,
+    dir: &dyn Dir,
     key: &LogKey,
     keep_bytes: usize,
     visit: EntryVisitor<'_>,
@@ -110,7 +110,7 @@ pub(super) fn read(
     if let (None, Some(last)) =
         (recovered.entries.back(), tail.last.filter(|_| recovered.first.is_some()))
     {
-        recovered.entries = one_entry(dir, key, &tail.index, last)?.into_iter().collect();
+        recovered.entries = read_entry(dir, key, &tail.index, last)?.into_iter().collect();
     }
     Ok(VerifiedLog { recovered, tail, last_batch })
 }
@@ -122,7 +122,7 @@ pub(super) fn recover(
     keep_bytes: usize,
     visit: EntryVisitor<'_>,
 ) -> Result<(Recovered, Tail), LogError> {
-    let dir = location.folder.as_ref();
+    let dir = location.dir.as_ref();
     let VerifiedLog { recovered, mut tail, last_batch } =
         read(dir, key, keep_bytes, visit, &|| true)?;
     location.mark.check(key, tail.last_number)?;
@@ -135,7 +135,7 @@ pub(super) fn recover(
 /// rewritten because, after a failed flush, the kernel marks pages as clean even though they never
 /// reached the disk. The directory is flushed too, so that a spare file is not reused while it
 /// still has its old name on disk.
-fn make_durable(dir: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
+fn make_durable(dir: &dyn Dir, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
     if number != 0 {
         let name = segment_name(number);
         let file = dir.open(&name).map_err(|source| io_error("opening", &name, source))?;
@@ -225,7 +225,7 @@ impl Segment<'_> {
 }
 
 fn open_segment<'a>(
-    dir: &'a dyn Folder,
+    dir: &'a dyn Dir,
     key: &LogKey,
     number: u64,
     name: &'a str,
@@ -264,7 +264,7 @@ fn is_seal(batch: &Batch) -> bool {
 }
 
 /// Determines why the chain of batches stops at `end`.
-fn stop(
+fn classify_end(
     segment: &mut Segment<'_>,
     end: usize,
     last_counter: u64,
@@ -287,8 +287,8 @@ fn stop(
 }
 
 /// Reads a single entry by index.
-fn one_entry(
-    dir: &dyn Folder,
+fn read_entry(
+    dir: &dyn Dir,
     key: &LogKey,
     index: &Index,
     entry_index: u64,
@@ -311,7 +311,7 @@ struct Replay<'a> {
     stop: Option<SegmentEnd>,
     /// The index of the last entry in the segments that no longer exist. All entries up to that
     /// index must have been purged.
-    gone: Option<u64>,
+    last_removed: Option<u64>,
     last: Option<u64>,
     /// The index of the last entry that has not been purged or truncated, if there is one.
     last_entry: Option<u64>,
@@ -328,7 +328,7 @@ impl<'a> Replay<'a> {
             last_batch: LastBatch::default(),
             end: 0,
             stop: None,
-            gone: None,
+            last_removed: None,
             last: None,
             last_entry: None,
         }
@@ -336,7 +336,7 @@ impl<'a> Replay<'a> {
 
     fn segment(
         &mut self,
-        dir: &dyn Folder,
+        dir: &dyn Dir,
         key: &LogKey,
         number: u64,
         is_newest: bool,
@@ -369,7 +369,7 @@ impl<'a> Replay<'a> {
         if let Some(previous) = previous.filter(|_| is_newest) {
             // Any data after a seal record is left over from before the file was reused.
             let is_clean_end = is_absent || previous.is_seal;
-            self.stop = Some(stop(&mut segment, end, previous.counter, is_clean_end)?);
+            self.stop = Some(classify_end(&mut segment, end, previous.counter, is_clean_end)?);
         }
         let (offset, length) = last_span;
         if is_newest {
@@ -379,7 +379,7 @@ impl<'a> Replay<'a> {
             self.last_batch = LastBatch { offset, bytes };
             self.tail.unused = (last_span.0 == SEGMENT_HEAD).then_some(segment.opening);
         }
-        self.tail.index.expires_at(u64::try_from(end).expect("sizes fit in 64 bits"));
+        self.tail.index.set_final_size(u64::try_from(end).expect("sizes fit in 64 bits"));
         self.tail.last_number = segment.number;
         self.tail.segments.push((segment.number, highest));
         self.end = end;
@@ -393,7 +393,7 @@ impl<'a> Replay<'a> {
             self.recovered.vote = opening.vote;
             self.recovered.purged = opening.purged;
             self.recovered.committed = opening.committed;
-            self.gone = opening.last;
+            self.last_removed = opening.last;
             self.last = opening.last;
             return Ok(());
         }
@@ -438,7 +438,7 @@ impl<'a> Replay<'a> {
             Record::Truncate(after) => {
                 self.tail.index.truncate(after);
                 self.drop_kept(|index| after.is_none_or(|after| index > after));
-                self.gone = self.gone.min(after);
+                self.last_removed = self.last_removed.min(after);
                 self.last = self.last.min(after);
                 self.last_entry =
                     self.last_entry.min(after).filter(|_| self.recovered.first <= after);
@@ -490,9 +490,8 @@ impl<'a> Replay<'a> {
         let first = self.recovered.first;
         // Fail if a removed segment had unpurged entries, or if there is a gap after the purged
         // ones.
-        let gap =
-            first.filter(|first| *first > purged.map_or(0, |index| index.saturating_add(1)));
-        let unpurged = self.gone.filter(|unpurged| purged < Some(*unpurged));
+        let gap = first.filter(|first| *first > purged.map_or(0, |index| index.saturating_add(1)));
+        let unpurged = self.last_removed.filter(|unpurged| purged < Some(*unpurged));
         if let Some(first) = gap.or(unpurged) {
             return Err(released.map_or(LogError::EntriesMissing { first }, |number| {
                 LogError::SegmentMissing { number: number + 1 }

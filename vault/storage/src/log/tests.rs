@@ -7,8 +7,8 @@ use std::sync::{Arc, mpsc};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::dir::StoredFile;
 use crate::disk_key::DiskKey;
-use crate::folder::StoredFile;
 
 type Bytes = Arc<Mutex<Vec<u8>>>;
 
@@ -49,7 +49,7 @@ impl Memory {
     }
 }
 
-impl Folder for Memory {
+impl Dir for Memory {
     fn names(&self) -> io::Result<Vec<String>> {
         Ok(self.0.lock().keys().cloned().collect())
     }
@@ -74,7 +74,7 @@ impl Folder for Memory {
     fn flush(&self) -> io::Result<()> {
         Ok(())
     }
-    fn folder(&self, _: &str) -> io::Result<Arc<dyn Folder>> {
+    fn subdir(&self, _: &str) -> io::Result<Arc<dyn Dir>> {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn open(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
@@ -194,11 +194,13 @@ fn uncached_entries_are_read_from_disk() {
     let options = Options { keep_bytes: 0, ..OPTIONS };
     let fault = Box::new(|fault: Fault| panic!("{fault}"));
     let location = Arc::new(dir);
-    let (recovered, writer) = open(location, key(), options, Box::new(|| [201; 32]), fault).unwrap();
+    let (recovered, writer) =
+        open(location, key(), options, Box::new(|| [201; 32]), fault).unwrap();
     assert_eq!((recovered.first, indexes(&recovered)), (Some(30), vec![51]));
     write(&writer, vec![entry(52, 9)]);
     let entries = writer.reader().read(30..100, usize::MAX).unwrap();
-    let sizes: Vec<_> = entries.iter().map(|(position, bytes)| (position.index, bytes.len())).collect();
+    let sizes: Vec<_> =
+        entries.iter().map(|(position, bytes)| (position.index, bytes.len())).collect();
     let old = (30..50).map(|index| (index, 2000));
     assert_eq!(sizes, old.chain([(50, 7), (51, 8), (52, 9)]).collect::<Vec<_>>());
     let limited = writer.reader().read(30..100, 5000).unwrap();
@@ -242,7 +244,9 @@ fn restart_without_writes_adds_no_segment() {
     let segment_names = |dir: &Memory| {
         let names = dir.names().unwrap().into_iter();
         names
-            .filter(|name| std::path::Path::new(name).extension().is_some_and(|extension| extension == "seg"))
+            .filter(|name| {
+                std::path::Path::new(name).extension().is_some_and(|extension| extension == "seg")
+            })
             .collect::<Vec<_>>()
     };
     for _ in 0..5 {
@@ -297,12 +301,12 @@ fn rekeyed_log_opens_without_the_old_disk_key() {
     let (_, writer) = open_log(dir.clone(), key).unwrap();
     write(&writer, vec![entry(0, 10)]);
     let fill = |bytes: &mut [u8]| bytes.fill(2);
-    disk_key.take(disk_key.change(None, Some(&fill), &mut || [3; 24]).unwrap());
+    disk_key.apply(disk_key.change(None, Some(&fill), &mut || [3; 24]).unwrap());
     writer.renewal().request();
     for record in [entry(1, 10), Record::Purge(at(0)), entry(2, 10)] {
         write(&writer, vec![record]);
     }
-    disk_key.take(disk_key.without_before(1, &mut || [4; 24]).unwrap());
+    disk_key.apply(disk_key.without_before(1, &mut || [4; 24]).unwrap());
     let disk_key = Arc::new(DiskKey::parse(&disk_key.to_file(&mut || [5; 24])).unwrap());
     let key = LogKey { context: b"node".to_vec(), disk_key };
     assert_eq!(indexes(&open_log(dir.frozen(), key).unwrap().0), [1, 2]);

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::format::{BATCH_HEAD, Batch, FormatError, SegmentKey, batch_length, parse_batch};
-use crate::folder::Folder;
+use crate::dir::Dir;
 
 /// The read size when scanning a whole segment.
 pub(super) const SCAN_CHUNK_BYTES: usize = 1 << 20;
@@ -12,7 +12,7 @@ pub(super) const BATCH_CHUNK_BYTES: usize = 16 << 10;
 
 /// A buffer for reading a file sequentially.
 pub(super) struct Window<'a> {
-    folder: &'a dyn Folder,
+    dir: &'a dyn Dir,
     name: &'a str,
     length: usize,
     /// The size of each read, unless a single batch is larger.
@@ -23,9 +23,9 @@ pub(super) struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
-    pub(super) fn open(dir: &'a dyn Folder, name: &'a str, chunk_bytes: usize) -> io::Result<Self> {
+    pub(super) fn open(dir: &'a dyn Dir, name: &'a str, chunk_bytes: usize) -> io::Result<Self> {
         let length = usize::try_from(dir.length(name)?).map_err(io::Error::other)?;
-        Ok(Self { folder: dir, name, length, chunk: chunk_bytes, start: 0, bytes: Vec::new() })
+        Ok(Self { dir, name, length, chunk: chunk_bytes, start: 0, bytes: Vec::new() })
     }
 
     /// Returns the file's size.
@@ -41,7 +41,7 @@ impl<'a> Window<'a> {
             offset >= self.start && offset - self.start + count <= self.bytes.len() && count > 0;
         if !is_buffered && count > 0 {
             self.bytes = vec![0; count.max(self.chunk).min(rest)];
-            let n = self.folder.read_at(self.name, as_u64(offset), &mut self.bytes)?;
+            let n = self.dir.read_at(self.name, as_u64(offset), &mut self.bytes)?;
             self.bytes.truncate(n);
             self.start = offset;
         }

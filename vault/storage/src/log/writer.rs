@@ -25,7 +25,7 @@ use super::mark::Mark;
 use super::record::{OpeningRecord, Position, Record, encode};
 use super::recover::Tail;
 use super::{LogKey, Options};
-use crate::folder::{Folder, StoredFile};
+use crate::dir::{Dir, StoredFile};
 use crate::pace::Pace;
 use crate::watch::Pulse;
 
@@ -85,7 +85,7 @@ impl Renewal {
 }
 
 pub(super) struct WriterSetup {
-    pub folder: Arc<dyn Folder>,
+    pub dir: Arc<dyn Dir>,
     pub key: LogKey,
     pub options: Options,
     pub entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
@@ -97,7 +97,7 @@ pub(super) struct WriterSetup {
 
 impl LogWriter {
     pub(super) fn start(setup: WriterSetup) -> Result<Self, LogError> {
-        let WriterSetup { folder: dir, key, options, entropy, fault, tail, mark, pulse } = setup;
+        let WriterSetup { dir, key, options, entropy, fault, tail, mark, pulse } = setup;
         let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
         let segments = tail.segments.iter().copied().collect();
         let free = tail.free.clone().into();
@@ -113,7 +113,7 @@ impl LogWriter {
         let count = Arc::new(AtomicUsize::new(0));
         let renewal = Renewal::default();
         let mut writer = Writer {
-            folder: dir,
+            dir,
             key,
             options,
             entropy,
@@ -131,7 +131,7 @@ impl LogWriter {
         };
         // Always start a new segment: a torn batch from the last run may have used the next nonce.
         let started = writer.forget_old_keys().and_then(|()| writer.next_segment());
-        let started = started.and_then(|()| writer.free_unused_room());
+        let started = started.and_then(|()| writer.free_unused_space());
         started.map_err(|Fault { call, file, source }| LogError::Io { call, file, source })?;
         if let Some(simulation) = simulation::simulation() {
             let queue = Some(Queue::Simulated(simulated::start(writer, fault, simulation)));
@@ -236,7 +236,7 @@ impl Segment {
 }
 
 struct Writer {
-    folder: Arc<dyn Folder>,
+    dir: Arc<dyn Dir>,
     key: LogKey,
     options: Options,
     entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
@@ -442,7 +442,7 @@ impl Writer {
         }
         let number = self.state.previous + 1;
         let name = segment_name(number);
-        let temp_name = self.draft(number)?;
+        let temp_name = self.next_segment_file(number)?;
         let salt = (self.entropy)();
         let head = SegmentHead { number, size: self.options.segment_bytes, salt };
         let generation = self.key.disk_key.newest();
@@ -451,10 +451,11 @@ impl Writer {
         encode(&Record::Open(self.state), &mut self.buffer);
         let tag = finish_batch(&key, 1, &self.state.previous_tag, &mut self.buffer);
         bytes.extend_from_slice(&self.buffer);
-        let file = self.folder.open(&temp_name).map_err(|source| fault("opening", &temp_name, source))?;
+        let file =
+            self.dir.open(&temp_name).map_err(|source| fault("opening", &temp_name, source))?;
         file.write_at(0, &bytes).map_err(|source| fault("writing", &temp_name, source))?;
         file.flush().map_err(|source| fault("flushing", &temp_name, source))?;
-        let renamed = self.folder.rename(&temp_name, &name).and_then(|()| self.folder.flush());
+        let renamed = self.dir.rename(&temp_name, &name).and_then(|()| self.dir.flush());
         renamed.map_err(|source| fault("renaming to", &name, source))?;
         // Update the mark file before anything in the new segment is acknowledged.
         let marked = self.mark.set(&self.key, number, (self.entropy)());
@@ -472,11 +473,11 @@ impl Writer {
     }
 
     /// Frees unused space in old segments, so that each restart does not cost a full segment.
-    fn free_unused_room(&self) -> Result<(), Fault> {
+    fn free_unused_space(&self) -> Result<(), Fault> {
         let sizes = self.index.sizes();
         for (number, bytes) in sizes.iter().take(sizes.len().saturating_sub(1)) {
             let name = segment_name(*number);
-            let file = self.folder.open(&name).map_err(|source| fault("opening", &name, source))?;
+            let file = self.dir.open(&name).map_err(|source| fault("opening", &name, source))?;
             file.free_after(*bytes);
         }
         Ok(())
@@ -488,18 +489,23 @@ impl Writer {
             return Ok(());
         }
         for spare_name in self.free.drain(..) {
-            self.folder.remove(&spare_name).map_err(|source| fault("removing", &spare_name, source))?;
+            self.dir
+                .remove(&spare_name)
+                .map_err(|source| fault("removing", &spare_name, source))?;
         }
-        self.folder.flush().map_err(|source| fault("flushing", "log", source))
+        self.dir.flush().map_err(|source| fault("flushing", "log", source))
     }
 
     /// Returns a file for the next segment: a recycled segment, a pre-zeroed file, or a new file.
-    fn draft(&mut self, number: u64) -> Result<String, Fault> {
+    fn next_segment_file(&mut self, number: u64) -> Result<String, Fault> {
         if let Some(spare_name) = self.free.pop_front() {
             // Extend the file to full size, since it may be incomplete or use a smaller segment
             // size.
             let end = self.options.segment_bytes.saturating_sub(as_u64(BATCH_ALIGN));
-            let file = self.folder.open(&spare_name).map_err(|source| fault("opening", &spare_name, source))?;
+            let file = self
+                .dir
+                .open(&spare_name)
+                .map_err(|source| fault("opening", &spare_name, source))?;
             let written = file.write_at(end, &[0; BATCH_ALIGN]);
             written.map_err(|source| fault("zeroing", &spare_name, source))?;
             return Ok(spare_name);
@@ -507,7 +513,7 @@ impl Writer {
         match self.spare.take().map(JoinHandle::join) {
             Some(Ok(zeroed)) => zeroed,
             Some(Err(_)) | None => {
-                zeroed(self.folder.as_ref(), number, self.options.segment_bytes, None)
+                zeroed(self.dir.as_ref(), number, self.options.segment_bytes, None)
             }
         }
     }
@@ -518,7 +524,7 @@ impl Writer {
             return;
         }
         let number = self.segments.back().map_or(0, |(number, _)| *number) + 1;
-        let dir = Arc::clone(&self.folder);
+        let dir = Arc::clone(&self.dir);
         let bytes = self.options.segment_bytes;
         let pace = Pace::new(ZERO_BYTES_PER_SECOND);
         let zero = move || zeroed(dir.as_ref(), number, bytes, Some(pace));
@@ -551,35 +557,31 @@ impl Writer {
             self.index.release(number);
             let released = if self.free.len() < FREE_MAX && is_usable {
                 let spare_name = format!("{SPARE}{number:016x}");
-                let renamed = self.folder.rename(&name, &spare_name);
+                let renamed = self.dir.rename(&name, &spare_name);
                 self.free.push_back(spare_name);
                 renamed
             } else {
-                self.folder.remove(&name)
+                self.dir.remove(&name)
             };
             released.map_err(|source| fault("releasing", &name, source))?;
             self.segments.pop_front();
         }
         self.count.store(self.segments.len(), Ordering::Relaxed);
-        self.folder.flush().map_err(|source| fault("flushing", "log", source))
+        self.dir.flush().map_err(|source| fault("flushing", "log", source))
     }
 }
 
 /// Creates a zero-filled file. Every block is written, so that later flushes never change metadata.
 /// The `.new` suffix avoids a name conflict with a recycled segment of the same number. In the
 /// background, `pace` is set and each chunk is flushed separately to avoid delaying the log.
-fn zeroed(
-    dir: &dyn Folder,
-    number: u64,
-    bytes: u64,
-    mut pace: Option<Pace>,
-) -> Result<String, Fault> {
+fn zeroed(dir: &dyn Dir, number: u64, bytes: u64, mut pace: Option<Pace>) -> Result<String, Fault> {
     let name = format!("{SPARE}{number:016x}.new");
     let file = dir.create(&name).map_err(|source| fault("creating", &name, source))?;
     let zeros = vec![0; ZERO_CHUNK];
     let mut offset = 0;
     while offset < bytes {
-        let length = usize::try_from(bytes - offset).map_or(ZERO_CHUNK, |rest| rest.min(ZERO_CHUNK));
+        let length =
+            usize::try_from(bytes - offset).map_or(ZERO_CHUNK, |rest| rest.min(ZERO_CHUNK));
         let written = file.write_at(offset, &zeros[..length]);
         written.map_err(|source| fault("zeroing", &name, source))?;
         offset += as_u64(length);

@@ -122,7 +122,11 @@ pub(super) async fn review(
         let names = quoted(names);
         format!("coffer access grant {subject} {role} {names} --for {}", request.duration)
     });
-    Ok(Page::new(Section::Access, "Request", &ReviewPage { request, is_own: is_requester, may_decide, grant }))
+    Ok(Page::new(
+        Section::Access,
+        "Request",
+        &ReviewPage { request, is_own: is_requester, may_decide, grant },
+    ))
 }
 
 pub(super) async fn approve(

@@ -60,9 +60,14 @@ impl HtmlSafe for Readers {}
 
 impl Readers {
     pub(crate) async fn load(cluster: &Cluster, kind: &str, name: &str) -> Self {
-        let permission = Permission { kind: kind.into(), name: name.into(), ..Permission::default() };
+        let permission =
+            Permission { kind: kind.into(), name: name.into(), ..Permission::default() };
         let holders = permission.holders(cluster, READERS_SHOWN).await;
-        Self { now: cluster.now(), link: url("who", &[("kind", kind), ("name", name)]), found: holders }
+        Self {
+            now: cluster.now(),
+            link: url("who", &[("kind", kind), ("name", name)]),
+            found: holders,
+        }
     }
 }
 

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn paging_shows_simultaneous_records_exactly_once() {
-        let to_record = |(time, number)| v1::AuditRecord { number, at: time, ..v1::AuditRecord::default() };
+        let to_record =
+            |(time, number)| v1::AuditRecord { number, at: time, ..v1::AuditRecord::default() };
         let records: Vec<_> = [9, 5, 5, 5, 5, 2, 1].into_iter().zip(0..).map(to_record).collect();
         let mut next = Some("audit?".to_owned());
         let mut paged_rows = Vec::new();

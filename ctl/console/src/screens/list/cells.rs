@@ -56,7 +56,7 @@ impl Due {
     pub(super) fn rotation(status: &v1::RotationStatus, now: i64) -> Self {
         let badge = match status.step.as_str() {
             _ if status.is_paused => Tone::Warn.badge("Paused"),
-            _ if !status.trouble.is_empty() => Tone::Bad.badge("Needs attention"),
+            _ if !status.problem.is_empty() => Tone::Bad.badge("Needs attention"),
             "halted" => Tone::Bad.badge("Halted"),
             "idle" if status.next_at <= now => Tone::Info.badge("Due"),
             "idle" => return Self { badge: None, at: Some(Moment::new(now, status.next_at)) },

@@ -144,7 +144,8 @@ async fn page(
     } else {
         (Intent::Activate, format!("Activate version {number}"))
     };
-    let failed_canary = value.canary.as_ref().filter(|canary| canary.version == number && canary.state == "failed");
+    let failed_canary =
+        value.canary.as_ref().filter(|canary| canary.version == number && canary.state == "failed");
     let body = VersionPage {
         target,
         title,

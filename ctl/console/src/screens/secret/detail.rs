@@ -52,7 +52,7 @@ struct LiveParts<'a> {
 #[template(path = "secret/heading.html")]
 struct Heading<'a> {
     target: &'a Target,
-    value: &'a v1::Value,
+    value: &'a v1::Secret,
     /// The button's text and the version that it activates.
     rollback: Option<(&'static str, u32)>,
 }
@@ -61,7 +61,7 @@ struct Heading<'a> {
 #[template(path = "secret/versions.html")]
 struct Versions<'a> {
     target: &'a Target,
-    value: &'a v1::Value,
+    value: &'a v1::Secret,
     rows: Vec<VersionRow>,
 }
 
@@ -77,7 +77,7 @@ struct VersionRow {
 #[template(path = "secret/facts.html")]
 struct Facts<'a> {
     target: &'a Target,
-    value: &'a v1::Value,
+    value: &'a v1::Secret,
     expiry: v1::Expiry,
     now: i64,
 }
@@ -149,8 +149,16 @@ impl Facts<'_> {
         let period = |secs: u32| (secs > 0).then(|| format_duration(secs.into()));
         let settings = [
             ("Maximum age", period(self.expiry.max_age_secs)),
-            ("Format", current.filter(|version| version.is_object).map(|_| "JSON fields".to_owned())),
-            ("Size", current.filter(|version| version.size > 0).map(|version| count(version.size, "byte"))),
+            (
+                "Format",
+                current.filter(|version| version.is_object).map(|_| "JSON fields".to_owned()),
+            ),
+            (
+                "Size",
+                current
+                    .filter(|version| version.size > 0)
+                    .map(|version| count(version.size, "byte")),
+            ),
             ("Template", Some(spec.template_driver.clone())),
             ("Driver", Some(spec.driver.clone())),
             ("Fetched every", period(spec.driver_refresh)),
@@ -162,7 +170,7 @@ impl Facts<'_> {
 
 /// Returns the step that `coffer secret rollback` would take. There is none after a rollback or a
 /// failed canary, when the bad version is already out of use.
-fn rollback(value: &v1::Value) -> Option<(&'static str, u32)> {
+fn rollback(value: &v1::Secret) -> Option<(&'static str, u32)> {
     if running_canary(value).is_some() {
         return Some(("Abort canary", value.current));
     }
@@ -186,7 +194,7 @@ fn badge(label: &str) -> Badge {
 }
 
 /// Names the services and volumes that hold a version.
-fn holders(value: &v1::Value, number: u32) -> String {
+fn holders(value: &v1::Secret, number: u32) -> String {
     let holders = value.holders.iter().filter(|holder| holder.version == number);
     let names: BTreeSet<_> = holders.map(|holder| holder.service.as_str()).collect();
     let name_list = names.iter().copied().take(HOLDERS_NAMED_MAX).collect::<Vec<_>>().join(", ");

@@ -72,8 +72,11 @@ pub(super) async fn submit(
         Some(fields) => fields.into_iter().map(to_entry).collect(),
         None => vec![RevealedText::new(String::new(), &revealed.value)],
     };
-    let body =
-        RevealPage { target: Target { kind, name: revealed.name }, number: revealed.number, entries };
+    let body = RevealPage {
+        target: Target { kind, name: revealed.name },
+        number: revealed.number,
+        entries,
+    };
     // Without the script, the browser shows this page, and leaves it when the time is up.
     let refresh = format!("{SHOWN_SECS}; url={}", body.target.home());
     Ok(([(REFRESH, refresh)], kind.page(&body.target.name, &body)).into_response())
@@ -97,7 +100,8 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
     if value.data.is_empty() {
         let is_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
         let subject = if is_key { "This key is empty, or you" } else { "You" };
-        let text = format!("{subject} need the 'read' permission on config {name} to see its value.");
+        let text =
+            format!("{subject} need the 'read' permission on config {name} to see its value.");
         return Err(Status::permission_denied(text).into());
     }
     Ok(v1::PlainValue {

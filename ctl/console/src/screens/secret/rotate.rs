@@ -30,7 +30,7 @@ pub(super) struct RoundForm {
 #[template(path = "secret/rotate.html")]
 struct RotatePage<'a> {
     target: Target,
-    value: &'a v1::Value,
+    value: &'a v1::Secret,
     has_fields: bool,
     has_date: bool,
     canary: Option<u32>,
@@ -89,7 +89,7 @@ pub(super) async fn start_round(
 
 fn page(
     cluster: &Cluster,
-    value: &v1::Value,
+    value: &v1::Secret,
     form: &ValueForm,
     error: Option<&ConsoleError>,
 ) -> Page {
@@ -106,13 +106,13 @@ fn page(
     form.kind.page(&format!("Rotate {}", body.target.name), &body)
 }
 
-fn has_fields(value: &v1::Value) -> bool {
+fn has_fields(value: &v1::Secret) -> bool {
     find_version(value, value.current).is_some_and(|version| version.is_object)
 }
 
 async fn rotate(
     cluster: &Cluster,
-    value: &v1::Value,
+    value: &v1::Secret,
     form: &ValueForm,
 ) -> Result<(), ConsoleError> {
     if form.source == Source::Generate && value.rotation.is_some() {

@@ -68,7 +68,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Uses the object's real name, since a URL may hold an ID or another spelling.
-    pub(super) fn of(kind: Kind, value: &v1::Value) -> Self {
+    pub(super) fn of(kind: Kind, value: &v1::Secret) -> Self {
         Self { kind, name: value.spec().name.clone() }
     }
 
@@ -101,7 +101,7 @@ impl Target {
         format!("coffer {} {arguments} {separator}{}", self.kind, quoted(&self.name))
     }
 
-    pub(super) async fn inspect(&self, cluster: &Cluster) -> Result<v1::Value, ConsoleError> {
+    pub(super) async fn inspect(&self, cluster: &Cluster) -> Result<v1::Secret, ConsoleError> {
         let request = v1::InspectSecretRequest { reference: self.name.clone() };
         call_for!(cluster, self.kind, inspect(request))?.value.ok_or_else(incomplete)
     }
@@ -111,7 +111,7 @@ pub(super) fn incomplete() -> ConsoleError {
     Status::internal("The manager's response is incomplete. Reload the page.").into()
 }
 
-pub(super) fn find_version(value: &v1::Value, number: u32) -> Option<&v1::Version> {
+pub(super) fn find_version(value: &v1::Secret, number: u32) -> Option<&v1::Version> {
     value.versions.iter().find(|version| version.number == number)
 }
 
@@ -120,6 +120,6 @@ pub(super) fn has_label(version: &v1::Version, label: &str) -> bool {
 }
 
 /// Returns the version that a canary is testing now.
-pub(super) fn running_canary(value: &v1::Value) -> Option<u32> {
+pub(super) fn running_canary(value: &v1::Secret) -> Option<u32> {
     value.canary.as_ref().filter(|canary| canary.state == "running").map(|canary| canary.version)
 }

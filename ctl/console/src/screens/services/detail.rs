@@ -69,7 +69,8 @@ pub(super) async fn feed(
     let clock = cluster.clone();
     // The manager may send faster than the page is updated, so skip to the newest message.
     let newest = changes.ready_chunks(BACKLOG_MAX).flat_map(|mut batch| stream::iter(batch.pop()));
-    let fragments = newest.map(move |message| Ok(ServicePage::new(message?, clock.now()).to_string()));
+    let fragments =
+        newest.map(move |message| Ok(ServicePage::new(message?, clock.now()).to_string()));
     Ok(live::respond(&cluster, fragments))
 }
 
@@ -139,7 +140,7 @@ fn problems(
     service: &v1::Service,
     volume: Option<&v1::VolumeStatus>,
 ) -> Vec<(&'static str, Vec<String>)> {
-    let mut problems = vec![("A task cannot be placed", vec![service.obstacle.clone()])];
+    let mut problems = vec![("A task cannot be placed", vec![service.blocker.clone()])];
     let paused = service.update.iter().filter(|update| update.progress == UPDATE_PAUSED);
     problems.extend(paused.map(|update| ("The update is paused", vec![update.message.clone()])));
     if let Some(volume) = volume {

@@ -8,7 +8,7 @@ use coffer_tests::wire::field;
 use coffer_tests::{Impostor, Node, Wire, cluster, wait_for};
 use prost::Message as _;
 
-use super::{FEED, PAGE, serve, wait_shown};
+use super::{FEED, PAGE, serve, wait_for_texts};
 use crate::access::people::words;
 
 const TASKS: usize = 1_000;
@@ -127,5 +127,5 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     let panel =
         stream.wait_for("unit <b>.service on host-2: it keeps this version until you restart");
     assert!(panel.contains("1,001 of 1,002 holders") && !panel.contains("<b>"));
-    wait_shown(&console, "service?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
+    wait_for_texts(&console, "service?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
 }

@@ -6,7 +6,7 @@ use std::thread;
 
 use coffer_tests::hosts::Hosts;
 use coffer_tests::http::{HttpResponse, try_http_get};
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, cluster, consul_api, needs, programs, wait_until};
 use rustix::process::Signal;
@@ -28,7 +28,7 @@ struct Clients {
 
 impl Clients {
     fn start(shell: &Shell) -> Self {
-        let [traefik, traefik_api, prometheus] = [(); 3].map(|()| own_address());
+        let [traefik, traefik_api, prometheus] = [(); 3].map(|()| unique_address());
         let server = consul_api::addr(shell.node);
         let scratch = shell.node.scratch();
         scratch.file("api.pem", as_root(shell.node, "cluster api --ca").as_bytes());
@@ -92,7 +92,8 @@ impl Clients {
             drop(guard);
             load.join().unwrap()
         });
-        let statuses = responses.iter().map(|response| response.as_ref().map(|response| response.status));
+        let statuses =
+            responses.iter().map(|response| response.as_ref().map(|response| response.status));
         let failed: Vec<_> = statuses.filter(|status| *status != Some(200)).collect();
         println!("{name}: {} of {} requests failed", failed.len(), responses.len());
         assert!(failed.is_empty() && !responses.is_empty(), "{name}: {failed:?}");

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use coffer_tests::binaries::source_tree;
 use coffer_tests::packages::{conda, debian, debian_image};
 
-use super::{LATER, Machine, install_upgrade_and_purge};
+use super::{BUILD_LATER_VERSION, Machine, install_upgrade_and_purge};
 
 /// A script that copies this architecture's artifacts from `$1` into the directory that becomes the
 /// machine's `/media`. Any further arguments are extra files to copy.
@@ -36,7 +36,8 @@ fn boot(codename: &str, dist: &Path, extras: &[&Path]) -> Machine {
 fn released_deb_works_on_debian_11_and_12() {
     let dist = dist();
     for codename in ["bookworm", "bullseye"] {
-        let machine = Machine::boot(codename, &[COPY, LATER].concat(), &[dist.as_path()]);
+        let machine =
+            Machine::boot(codename, &[COPY, BUILD_LATER_VERSION].concat(), &[dist.as_path()]);
         print!("Debian {}", machine.run("cat /etc/debian_version"));
         install_upgrade_and_purge(&machine);
     }

@@ -12,9 +12,9 @@ pub(crate) enum GuideStep {
     /// run them.
     Before(Script),
     /// A shell block, and whether the cluster should be healthy after it.
-    Block { typed: Script, is_healthy: bool },
+    Block { script: Script, is_healthy: bool },
     /// A block that is not run.
-    NotRun { line: usize, why: String },
+    NotRun { line: usize, reason: String },
     /// The third-party programs that the guide runs, separated by spaces.
     Needs(String),
 }
@@ -38,9 +38,9 @@ struct Directives {
 
 impl GuideStep {
     /// Returns the step's script, if it has one.
-    pub(crate) fn typed(&self) -> Option<&Script> {
+    pub(crate) fn script(&self) -> Option<&Script> {
         match self {
-            Self::Before(script) | Self::Block { typed: script, .. } => Some(script),
+            Self::Before(script) | Self::Block { script, .. } => Some(script),
             Self::File { .. } | Self::NotRun { .. } | Self::Needs(_) => None,
         }
     }
@@ -95,13 +95,14 @@ impl Directives {
     fn block(&mut self, kind: &str, line: usize, text: String) -> Option<GuideStep> {
         if kind != "sh" {
             let name = text.lines().next()?.strip_prefix("# ")?.to_owned();
-            let is_file = [".yml", ".py", ".tf", ".hcl"].iter().any(|extension| name.ends_with(extension));
+            let is_file =
+                [".yml", ".py", ".tf", ".hcl"].iter().any(|extension| name.ends_with(extension));
             return is_file.then_some(GuideStep::File { name, text });
         }
         let Self { host, not_run, is_unhealthy } = take(self);
         let script = Script { host: host.unwrap_or(1), line, text };
-        let block = GuideStep::Block { typed: script, is_healthy: !is_unhealthy };
-        Some(not_run.map_or(block, |reason| GuideStep::NotRun { line, why: reason }))
+        let block = GuideStep::Block { script, is_healthy: !is_unhealthy };
+        Some(not_run.map_or(block, |reason| GuideStep::NotRun { line, reason }))
     }
 }
 
@@ -125,10 +126,10 @@ fn guide_directives_are_parsed() {
     let expected = [
         GuideStep::Before(script_for(2, 1, "coffer a\n")),
         GuideStep::Before(script_for(3, 1, "coffer a\n")),
-        GuideStep::Block { typed: script_for(1, 4, "coffer b\n"), is_healthy: true },
+        GuideStep::Block { script: script_for(1, 4, "coffer b\n"), is_healthy: true },
         GuideStep::File { name: "x.yml".to_owned(), text: "# x.yml\na: 1\n".to_owned() },
-        GuideStep::Block { typed: script_for(2, 16, "coffer c\n"), is_healthy: false },
-        GuideStep::NotRun { line: 20, why: "it is the moon".to_owned() },
+        GuideStep::Block { script: script_for(2, 16, "coffer c\n"), is_healthy: false },
+        GuideStep::NotRun { line: 20, reason: "it is the moon".to_owned() },
         GuideStep::Needs("a b".to_owned()),
     ];
     assert_eq!(read(guide), expected);

@@ -47,7 +47,7 @@ fn go_to_day(managers: &[WatchedNode<'_>], day: i64) {
 fn open_audit(node: &Node, keep_secs: u64) -> Audit {
     let files = Files::read(&node.state_dir().join("cluster"), None).unwrap();
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
-    coffer_manager::audit::open(&files.folder, &key, Settings { keep_secs, ..Settings::default() })
+    coffer_manager::audit::open(&files.dir, &key, Settings { keep_secs, ..Settings::default() })
         .unwrap()
 }
 
@@ -117,7 +117,7 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     assert!(times.len() < 250 && times.iter().sum::<u64>() == 500, "{times:?}");
     let checkpoint = coffer(other, "audit checkpoint").assert_ok();
     other.coffer(&["audit", "verify", "--since", &checkpoint]).assert_ok();
-    managers[2].end();
+    managers[2].stop();
     tamper(compromised, &old_copy);
     managers[2].restart(&[]);
 
@@ -132,7 +132,11 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     ]);
     let broken: Vec<_> =
         verified.stdout.lines().filter_map(|line| line.strip_suffix(" false")).collect();
-    assert_eq!((verified.code, broken), (Some(1), vec![id(compromised).as_str(); 3]), "{verified:?}");
+    assert_eq!(
+        (verified.code, broken),
+        (Some(1), vec![id(compromised).as_str(); 3]),
+        "{verified:?}"
+    );
     for (log, problem) in
         [("changes", "was rewritten"), ("reads", "was cut off"), ("calls", "was cut off")]
     {

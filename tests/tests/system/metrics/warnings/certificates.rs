@@ -50,7 +50,8 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     let [node] = faketime::nodes::<1>();
     let watched = WatchedNode::start(&node, &[]);
     run(&node, "cluster init");
-    let issue_command = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
+    let issue_command =
+        format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
     run(&node, &issue_command);
     run(&node, "service create --name api --cert tls -- sleep 1000");
     wait_until("the node reports", || run(&node, "cert ps api").contains("loaded"));

@@ -30,5 +30,5 @@ fn dead_worker_and_its_secret_holders_are_reported() {
         !warnings.iter().any(|(text, _)| text.contains("are down") || text.contains("old versions"))
     });
     daemon.stop();
-    watched.end();
+    watched.stop();
 }

@@ -105,7 +105,7 @@ fn restarted_manager_notices_the_loss_of_its_last_write() {
     absent.kill();
     restored.restart(&[]);
     witness.node.secret("lost", b"value");
-    witness.end();
+    witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
     elect_several_times([restored, absent]);
@@ -124,14 +124,14 @@ fn manager_with_lost_writes_cannot_win_an_election() {
     let copy = restored.node.copy_disk();
     elect_several_times([witness, restored]);
     witness.node.secret("lost", b"value");
-    witness.end();
+    witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
     restored.restart(&[]);
     absent.restart(&[]);
     wait_for_write(absent.node);
     absent.node.secret("replacement", b"value");
-    restored.end();
+    restored.stop();
 
     // The witness's last entry has the higher term, so Raft alone would elect it.
     witness.restart(&[]);
@@ -154,8 +154,8 @@ fn forced_recovery_and_rejoining_cause_no_conflict() {
     forced.kill();
     wait_for_write(ahead.node);
     ahead.node.secret("lost", b"value");
-    ahead.end();
-    other.end();
+    ahead.stop();
+    other.stop();
     forced.restart(&[]);
     forced.node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).succeeded();
     forced.node.secret("replacement", b"value");
@@ -185,7 +185,10 @@ fn manager_with_different_data_is_reported_and_keeps_serving() {
     let bug = vec![("COFFER_PLANTED".to_owned(), "apply-differs-by-node".to_owned())];
     let nodes = [first, second, faulty.with_environment(bug)];
     let managers = form(&nodes, &[]);
-    wait_for_warning("the data of manager {name} differs", &[&managers[0], &managers[1], &managers[2]]);
+    wait_for_warning(
+        "the data of manager {name} differs",
+        &[&managers[0], &managers[1], &managers[2]],
+    );
     wait_for_write(&nodes[2]);
     managers[0].kill();
     wait_for_warning("and no majority agrees", &[&managers[1], &managers[2]]);

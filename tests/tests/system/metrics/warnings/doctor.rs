@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
-use coffer_tests::node::clean;
+use coffer_tests::node::clean_command;
 use coffer_tests::warnings::{FINDINGS, Finding};
 use coffer_tests::{BadDisk, Node, Run, Scratch, binaries, needs};
 use serde_json::Value;
@@ -53,7 +53,7 @@ const MACHINES: &[(&str, &str)] = &[
 /// the finding `text`. Returns whether the finding is graded as bad.
 #[track_caller]
 fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
-    let mut command = clean("unshare".as_ref());
+    let mut command = clean_command("unshare".as_ref());
     command.args(["--mount", "--pid", "--fork", "--mount-proc", "sh", "-ec", commands, "sh"]);
     command.arg(coffer).arg("-H").arg(format!("unix://{}", node.socket().display()));
     command.args(["doctor", "--format", "json", "--state-dir"]).arg(node.state_dir());
@@ -71,7 +71,7 @@ fn assert_finding(run: &Run, text: &str) -> bool {
     let is_match = |row: &Finding, finding: &Value| {
         let has_text = finding["Message"].as_str().is_some_and(|message| message.contains(text));
         let has_grade = finding["Grade"] == if row.is_bad { "bad" } else { "poor" };
-        has_text && has_grade && finding["Check"] == row.what && finding["Hint"] != ""
+        has_text && has_grade && finding["Check"] == row.subject && finding["Hint"] != ""
     };
     let findings = output["Findings"].as_array().expect("a list");
     let mut rows = FINDINGS.iter().filter(|row| row.text == text);
@@ -112,7 +112,8 @@ fn doctor_finds_machine_problems() {
     drop(listener);
     fs::create_dir(node.run_dir()).unwrap();
     drop(UnixListener::bind(node.socket()).unwrap());
-    let set_mode = |mode| fs::set_permissions(node.socket(), PermissionsExt::from_mode(mode)).unwrap();
+    let set_mode =
+        |mode| fs::set_permissions(node.socket(), PermissionsExt::from_mode(mode)).unwrap();
     set_mode(0o660);
     finds(&coffer, &node, "cannot connect to", script);
     set_mode(0o666);

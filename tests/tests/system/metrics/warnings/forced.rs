@@ -50,13 +50,10 @@ fn managers_left_behind_warn_and_refuse_forced_recovery() {
     assert!(log.contains("this cluster was recovered without this manager"), "{log}");
 
     // The warning persists even when no other manager responds.
-    forced.end();
+    forced.stop();
     wait_for_warning("the other managers continued without this one", &[others[1]]);
     let run = stranded.coffer(&force_args);
-    assert!(
-        run.stdout.contains("unreachable") && run.stderr.contains("pass --yes"),
-        "{run:?}"
-    );
+    assert!(run.stdout.contains("unreachable") && run.stderr.contains("pass --yes"), "{run:?}");
     forced.restart(&[]);
 
     // Apply the suggested fix.

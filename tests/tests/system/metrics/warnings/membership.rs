@@ -56,7 +56,7 @@ fn manager_warns_but_keeps_state_after_unconfirmed_removal() {
     wait_listed(&nodes[0], &removed_id, "Down Unreachable");
     demote(&nodes[0], &removed_id);
     nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
-    managers[1].end();
+    managers[1].stop();
     removed.restart(&[]);
     wait_for_warning(REMOVED, &[removed]);
     assert!(removed.node.state_dir().join("cluster/keyring").exists());

@@ -24,7 +24,9 @@ fn troubled_schedules_are_reported_and_counted() {
     let page = || http_get(&managers[0].metrics, "/metrics").body;
     let before = page();
     let never_succeeded = "coffer_rotation_last_success_timestamp_seconds 0\n";
-    for line in ["coffer_rotation_schedules 11\n", "_troubled{reason=\"setup\"} 11\n", never_succeeded] {
+    for line in
+        ["coffer_rotation_schedules 11\n", "_troubled{reason=\"setup\"} 11\n", never_succeeded]
+    {
         assert!(before.contains(line) && !before.contains("payroll"), "{line}: {before}");
     }
 

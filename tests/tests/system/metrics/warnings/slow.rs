@@ -5,7 +5,7 @@ use std::thread;
 
 use coffer_tests::cluster::{leader, nodes};
 use coffer_tests::messages::{CreateSecretsRequest, NewValue, SecretSpec};
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::proxy::Proxies;
 use coffer_tests::{Node, Wire, needs};
 use prost::Message;
@@ -24,9 +24,10 @@ fn lagging_manager_is_reported_by_all_managers() {
     needs::root();
     // The proxies identify each manager by inspecting its file descriptors.
     let nodes = nodes::<3>();
-    let nodes = nodes.map(|node| node.behind(&own_address()));
+    let nodes = nodes.map(|node| node.behind_proxy(&unique_address()));
     let route = |node: &Node| {
-        let unwrap_address = |address: Option<&str>| address.expect("the node has an address").to_owned();
+        let unwrap_address =
+            |address: Option<&str>| address.expect("the node has an address").to_owned();
         (unwrap_address(node.advertised()), unwrap_address(node.address()))
     };
     let proxies = Proxies::start(&nodes.each_ref().map(route));

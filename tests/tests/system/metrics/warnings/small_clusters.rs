@@ -43,7 +43,7 @@ fn single_manager_warns_about_memory_and_key_rotation() {
 
     node.secret("large", &[b'v'; 90_000]);
     wait_for_warning("secrets, configs and services use {}% of the memory budget", &[&manager]);
-    manager.end();
+    manager.stop();
     manager.restart(&["--memory-budget", "50000"]);
     wait_for_warning("secrets, configs and services fill the memory budget", &[&manager]);
     node.coffer(&["secret", "rm", "--purge", "large"]).assert_ok();
@@ -71,8 +71,10 @@ fn single_manager_warns_about_backups_and_root_expiry() {
     fs::create_dir(&dir).unwrap();
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
     let recipient = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
-    let schedule_args = ["cluster", "update", "--backup-every", "2s", "--backup-recipient", recipient];
-    node.coffer(&[&schedule_args[..], &["--backup-dir", dir.to_str().unwrap()]].concat()).assert_ok();
+    let schedule_args =
+        ["cluster", "update", "--backup-every", "2s", "--backup-recipient", recipient];
+    node.coffer(&[&schedule_args[..], &["--backup-dir", dir.to_str().unwrap()]].concat())
+        .assert_ok();
     wait_for_warning("the last backup failed on {host}", &[&manager]);
     wait_until_cleared("no backups are scheduled", &[&manager]);
     faketime::step(&node, DAY + 3_600);
@@ -120,10 +122,12 @@ fn crash_looping_and_locked_managers_raise_alerts() {
         manager.kill();
         manager.restart(&[]);
     }
-    wait_until("the election alert fires", || manager.alerts().contains(&"CofferElections".to_owned()));
+    wait_until("the election alert fires", || {
+        manager.alerts().contains(&"CofferElections".to_owned())
+    });
     // Check only the exit code, because the daemon's notes go to stderr.
     assert_eq!(node.coffer(&["cluster", "update", "--autolock=true"]).code, Some(0));
-    manager.end();
+    manager.stop();
     manager.restart(&[]);
     assert!(manager.alerts().contains(&"CofferLocked".to_owned()));
     assert_eq!(manager.warnings(), [("this manager is locked".to_owned(), true)]);

@@ -16,7 +16,8 @@ fn certificate_expiring_in(remaining: Duration) -> String {
     let now = Duration::from_secs(coffer_os::clock::now().secs());
     let to_time = |since_epoch: Duration| rcgen::date_time_ymd(1970, 1, 1) + since_epoch;
     let mut params = CertificateParams::default();
-    (params.not_before, params.not_after) = (to_time(now + remaining - 365 * DAY), to_time(now + remaining));
+    (params.not_before, params.not_after) =
+        (to_time(now + remaining - 365 * DAY), to_time(now + remaining));
     let key = KeyPair::generate().unwrap();
     key.serialize_pem() + &params.self_signed(&key).unwrap().pem()
 }
@@ -34,7 +35,9 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
     let output = nodes[1].coffer(&["status"]).stdout;
     assert!(output.contains("secret web-tls on ") && !output.contains("api-tls"), "{output}");
     let rotate_args = ["secret", "rotate", "web-tls", "-"];
-    nodes[1].coffer_reading(&rotate_args, certificate_expiring_in(300 * DAY).as_bytes()).assert_ok();
+    nodes[1]
+        .coffer_reading(&rotate_args, certificate_expiring_in(300 * DAY).as_bytes())
+        .assert_ok();
     wait_until_cleared(TEXT, &watched);
 }
 

@@ -138,7 +138,8 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     add_worker(worker.node, node);
     create_perishables(node);
     let script = "while :; do sed '1d;/END/Q' /run/secrets/tls/cert.pem | tr -d '\\n'; echo; sleep 0.3; done";
-    let create_command = "service create --name api --cert tls --constraint node.role==manager -- sh -c";
+    let create_command =
+        "service create --name api --cert tls --constraint node.role==manager -- sh -c";
     node.coffer(&create_command.split(' ').chain([script]).collect::<Vec<_>>()).succeeded();
     let task_has_valid_certificate = || {
         let logs = node.coffer(&["service", "logs", "--tail", "1", "api"]).stdout;

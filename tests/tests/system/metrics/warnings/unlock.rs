@@ -34,7 +34,10 @@ fn managers_that_would_stay_locked_are_reported_everywhere() {
     set_command(first.node, FAILS);
     wait_for_warning(failing, &watched);
     let rotation = second.node.coffer(&["cluster", "unlock-key", "--rotate"]);
-    assert!(rotation.code == Some(0) && rotation.stderr.contains("would stay locked"), "{rotation:?}");
+    assert!(
+        rotation.code == Some(0) && rotation.stderr.contains("would stay locked"),
+        "{rotation:?}"
+    );
     set_command(first.node, WORKS);
     wait_until_cleared(failing, &watched);
 }

@@ -64,7 +64,7 @@ impl Job {
     /// Runs the recipe. `prefix` contains variables or a program to run it with.
     fn run(&self, prefix: &[&str]) -> Run {
         let mut command = with_clients(slice::from_ref(&self.database), &self.files);
-        command.args(["sh", "-ec", AS_TASK]).arg(self.files.folder());
+        command.args(["sh", "-ec", AS_TASK]).arg(self.files.dir());
         command.args(self.database.variables()).args(prefix);
         command.arg(self.files.path(&format!("rotate-{}", self.database.kind)));
         let run = Run::of(command.args(self.database.users()), b"");
@@ -80,7 +80,9 @@ impl Job {
 
     /// Returns the versions with which a client can log in.
     fn accepted(&self) -> Vec<usize> {
-        (1..=4).filter(|version| self.database.accepts(self.user(*version), &password(*version))).collect()
+        (1..=4)
+            .filter(|version| self.database.accepts(self.user(*version), &password(*version)))
+            .collect()
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use coffer_tests::binaries::source_tree;
-use coffer_tests::node::own_address;
+use coffer_tests::node::unique_address;
 use coffer_tests::unlock_tools::UnlockTools;
 use coffer_tests::{Daemon, Node, Run, Scratch, wait_until};
 
@@ -40,7 +40,8 @@ impl<'a> Device<'a> {
     }
 
     pub(super) fn tang(tools: &'a UnlockTools) -> Self {
-        let mut tang = Self::new(tools, DeviceKind::Tang { address: own_address() }, "unlock-tang");
+        let mut tang =
+            Self::new(tools, DeviceKind::Tang { address: unique_address() }, "unlock-tang");
         tang.run("/usr/libexec/tangd-keygen .").succeeded();
         tang.power_on();
         tang.run(&format!("curl -fsS -o adv http://{}/adv", tang.address())).succeeded();
@@ -115,7 +116,7 @@ impl<'a> Device<'a> {
 
     fn shell(&self, line: &str) -> Command {
         let mut shell = self.command();
-        shell.args(["sh", "-ec", line]).current_dir(self.scratch.folder());
+        shell.args(["sh", "-ec", line]).current_dir(self.scratch.dir());
         shell.env("TPM2TOOLS_TCTI", self.setting().1);
         shell
     }

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use super::devices::Device;
 use super::{create_locked_cluster, wait_for_copy, wait_for_secret, wait_for_status};
-use crate::lock::run_unread;
+use crate::lock::run_with_closed_stdout;
 
 const ROTATE: [&str; 3] = ["cluster", "unlock-key", "--rotate"];
 
@@ -110,7 +110,7 @@ fn survive_power_losses(devices: Vec<Device<'_>>) {
     }
 
     // A key that was never displayed must not take effect, so this warning needs an operator.
-    run_unread(&nodes[0], &ROTATE);
+    run_with_closed_stdout(&nodes[0], &ROTATE);
     rack.power_cycle();
     wait_for_status(&nodes[0], "a new unlock key is pending");
 }

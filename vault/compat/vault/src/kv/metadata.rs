@@ -51,7 +51,11 @@ struct Listing {
 pub(super) async fn read(request: ApiRequest, path: String) -> Result<Response, Failure> {
     let secret = KvClient::new(request.channel).inspect(v1::KvPath { path }).await?.into_inner();
     let metadata = Metadata {
-        versions: secret.versions.iter().map(|version| (version.number, VersionState::of(version))).collect(),
+        versions: secret
+            .versions
+            .iter()
+            .map(|version| (version.number, VersionState::of(version)))
+            .collect(),
         current_version: secret.current,
         oldest_version: secret.oldest,
         created_time: times::timestamp(secret.created_at),
@@ -177,7 +181,9 @@ fn parse_labels(pairs: BTreeMap<String, Option<String>>) -> Result<(Labels, Vec<
             removed.push(key);
             continue;
         };
-        if labels.len() == PAIRS_MAX || !is_valid(&key, KEY_BYTES_MAX) || !is_valid(&value, VALUE_BYTES_MAX)
+        if labels.len() == PAIRS_MAX
+            || !is_valid(&key, KEY_BYTES_MAX)
+            || !is_valid(&value, VALUE_BYTES_MAX)
         {
             return Err(Failure::invalid(format!(
                 "custom_metadata validation failed: expected at most {PAIRS_MAX} pairs of printable text, with keys of up to {KEY_BYTES_MAX} bytes and values of up to {VALUE_BYTES_MAX}"

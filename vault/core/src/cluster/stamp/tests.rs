@@ -16,7 +16,7 @@ impl Voter {
     fn starting(voters: usize) -> Self {
         let mut stamper = Stamper::default();
         stamper.set_voters(0, (0..).take(voters).collect());
-        stamper.observe(0, Reading { wall: START, steady_ns: 0 });
+        stamper.observe(0, ClockReading { wall: START, steady_ns: 0 });
         Self { stamper, steady_ns: 0 }
     }
 
@@ -26,9 +26,9 @@ impl Voter {
         voter
     }
 
-    fn reading(&self, offset_secs: i64) -> Reading {
+    fn reading(&self, offset_secs: i64) -> ClockReading {
         let wall = Timestamp::from_secs(START.secs().saturating_add_signed(offset_secs));
-        Reading { wall: wall.plus(self.steady_ns), steady_ns: self.steady_ns }
+        ClockReading { wall: wall.plus(self.steady_ns), steady_ns: self.steady_ns }
     }
 
     /// Returns the times, given how far the reachable clocks are ahead, starting with the local one.

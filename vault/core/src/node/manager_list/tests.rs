@@ -20,7 +20,7 @@ fn all(numbers: &[u8]) -> Vec<ListedManager> {
 /// Managers are identified by number.
 type Case<T> = (&'static str, &'static [u8], &'static [(u8, &'static [u8])], T);
 
-fn says(from: u8, managers: &[u8]) -> Statement {
+fn statement_from(from: u8, managers: &[u8]) -> Statement {
     Statement { from: id(from), managers: all(managers) }
 }
 
@@ -35,7 +35,7 @@ fn manager_is_trusted_about_its_own_keys() {
     let newer = ListedManager { keys: vec![KeyPin([20; 32])], ..listed(2) };
     let self_report = Statement { from: id(2), managers: vec![listed(1), newer.clone()] };
     let known_ids = BTreeSet::from([id(1), id(2), id(3)]);
-    let managers = confirmed(&known_ids, &[says(3, &[1, 2, 3]), self_report]);
+    let managers = confirmed(&known_ids, &[statement_from(3, &[1, 2, 3]), self_report]);
     assert!(managers.contains(&newer), "{managers:?}");
 }
 
@@ -73,7 +73,8 @@ fn single_manager_cannot_replace_the_trusted_list() {
         ("a manager forced a new cluster", &[2, 3, 4], &[(2, &[2])], [&[2], &[2, 3, 4]]),
     ];
     for (case, initial, statements, [managers, electors]) in cases {
-        let statements: Vec<_> = statements.iter().map(|(from, list)| says(*from, list)).collect();
+        let statements: Vec<_> =
+            statements.iter().map(|(from, list)| statement_from(*from, list)).collect();
         let before = TrustedManagers { managers: all(initial), electors: all(initial) };
         let after = before.after(&statements);
         assert_eq!(sorted(&after.managers), sorted(&all(managers)), "{case}");
@@ -84,9 +85,9 @@ fn single_manager_cannot_replace_the_trusted_list() {
 #[test]
 fn fake_managers_are_dropped_once_honest_ones_return() {
     let trusted = TrustedManagers { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
-    let misled = trusted.after(&[says(9, &[9, 6, 7, 8])]);
-    let colluders = [6, 7, 8, 9].map(|from| says(from, &[9, 6, 7, 8]));
-    let honest = [2, 3].map(|from| says(from, &[2, 3]));
+    let misled = trusted.after(&[statement_from(9, &[9, 6, 7, 8])]);
+    let colluders = [6, 7, 8, 9].map(|from| statement_from(from, &[9, 6, 7, 8]));
+    let honest = [2, 3].map(|from| statement_from(from, &[2, 3]));
     let after = misled.after(&[&colluders[..], &honest].concat());
     assert_eq!(sorted(&after.managers), [2, 3]);
 }
@@ -98,13 +99,17 @@ fn removed_manager_cannot_supply_keys_for_others() {
     let with_forged_key = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };
     let lie = Statement { from: id(9), managers: [1, 2, 3].map(with_forged_key).to_vec() };
     let known_ids = BTreeSet::from([1, 2, 3, 9].map(id));
-    let confirmed = confirmed(&known_ids, &[lie.clone(), says(3, &[1, 2, 3])]);
+    let confirmed = confirmed(&known_ids, &[lie.clone(), statement_from(3, &[1, 2, 3])]);
     assert!(
         confirmed.contains(&listed(2)),
         "2 keeps its key even though it did not respond: {confirmed:?}"
     );
     // A worker that received only the false list keeps querying the managers that it knew before.
     let initial = all(&[2, 3, 9]);
-    let misled = TrustedManagers { managers: initial.clone(), electors: initial.clone() }.after(&[lie]);
-    assert_eq!(misled.known()[..].iter().filter(|manager| initial.contains(manager)).count(), 3);
+    let misled =
+        TrustedManagers { managers: initial.clone(), electors: initial.clone() }.after(&[lie]);
+    assert_eq!(
+        misled.candidates()[..].iter().filter(|manager| initial.contains(manager)).count(),
+        3
+    );
 }

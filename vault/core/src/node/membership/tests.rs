@@ -41,8 +41,8 @@ fn stop(member: &mut Member) {
     (member.is_responsive, member.matched) = (false, Some(LAST - 1));
 }
 
-fn waiting_for(name: &str) -> Obstacle {
-    Obstacle::Voters(vec![name.to_owned()])
+fn waiting_for(name: &str) -> Blocker {
+    Blocker::Voters(vec![name.to_owned()])
 }
 
 fn change(view: &MembershipView, index: usize, change: SeatChange) -> MembershipStep {
@@ -53,7 +53,7 @@ fn change(view: &MembershipView, index: usize, change: SeatChange) -> Membership
 fn up_to_date_membership_needs_no_changes() {
     let view = view(3);
     assert_eq!(view.steps(), []);
-    assert!(view.records.iter().all(|record| view.role_obstacle(record).is_none()));
+    assert!(view.records.iter().all(|record| view.role_blocker(record).is_none()));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn new_manager_catches_up_before_voting() {
     assert_eq!(view.steps(), [AddLearner(view.records[1].clone())]);
     view.members.push(Member { matched: Some(LAST - 1), ..learner.clone() });
     assert_eq!(view.steps(), [], "it has not flushed the entry that adds it");
-    assert_eq!(view.role_obstacle(&view.records[1]), Some(Obstacle::Behind(1)));
+    assert_eq!(view.role_blocker(&view.records[1]), Some(Blocker::Behind(1)));
     view.members[1] = learner;
     assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
@@ -74,7 +74,7 @@ fn a_node_without_a_peer_key_is_not_added() {
     view.members.pop();
     view.records[1].seat = Seat::default();
     assert_eq!(view.steps(), []);
-    assert_eq!(view.role_obstacle(&view.records[1]), Some(Obstacle::NotAdmitted));
+    assert_eq!(view.role_blocker(&view.records[1]), Some(Blocker::NotAdmitted));
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn only_promotion_waits_for_every_voter() {
     view.members[3].is_voter = false;
     stop(&mut view.members[2]);
     assert_eq!(view.steps(), []);
-    assert_eq!(view.role_obstacle(&view.records[3]), Some(waiting_for("m3")));
+    assert_eq!(view.role_blocker(&view.records[3]), Some(waiting_for("m3")));
     view.records[2].seat.demotion = Some(Demotion::Started);
     assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
@@ -107,7 +107,7 @@ fn demotion_waits_until_remaining_voters_have_a_majority() {
     view.records[1].seat.demotion = Some(Demotion::Requested);
     stop(&mut view.members[2]);
     assert_eq!(view.steps(), []);
-    assert_eq!(view.role_obstacle(&view.records[1]), Some(waiting_for("m3")));
+    assert_eq!(view.role_blocker(&view.records[1]), Some(waiting_for("m3")));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn leader_hands_over_only_to_a_remaining_voter() {
     view.members[1].is_voter = false;
     stop(&mut view.members[1]);
     assert_eq!(view.steps(), []);
-    assert_eq!(view.role_obstacle(&view.records[0]), Some(Obstacle::OnlyVoter));
+    assert_eq!(view.role_blocker(&view.records[0]), Some(Blocker::OnlyVoter));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn new_key_is_confirmed_after_all_voters_flush() {
     assert_eq!(view.steps(), [change(&view, 1, SeatChange::ConfirmKey(next))]);
     stop(&mut view.members[2]);
     assert_eq!(view.steps(), []);
-    assert_eq!(view.key_obstacle(&view.records[1]), Some(waiting_for("m3")));
+    assert_eq!(view.key_blocker(&view.records[1]), Some(waiting_for("m3")));
 }
 
 #[test]

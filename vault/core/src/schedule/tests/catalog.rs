@@ -142,7 +142,11 @@ fn container_is_listed_at_a_published_port() {
         status.container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports }));
         let report = TaskReport { task: id, status, held: None, seen: 0 };
         bench.apply(0, Action::Service(ServiceAction::ReportTasks(node, vec![report])));
-        assert_eq!(bench.state.instances("web").first().map(|instance| instance.port), expected, "{label:?}");
+        assert_eq!(
+            bench.state.instances("web").first().map(|instance| instance.port),
+            expected,
+            "{label:?}"
+        );
     }
 }
 

@@ -31,9 +31,13 @@ fn overlapping_updates_cause_no_gap_or_delay() {
 
 #[test]
 fn two_leaders_cannot_fill_a_slot_twice() {
-    for (is_global, slot, second_node, expected) in [(false, 1, 1, 1), (true, 0, 1, 2), (true, 0, 0, 1)] {
-        let mut bench =
-            Bench::with(2, ServiceSpec { mode: Mode::of(is_global, false), ..replicated(1) });
+    for (is_global, slot, second_node, expected) in
+        [(false, 1, 1, 1), (true, 0, 1, 2), (true, 0, 0, 1)]
+    {
+        let mut bench = Bench::with(
+            2,
+            ServiceSpec { mode: Mode::from_flags(is_global, false), ..replicated(1) },
+        );
         for (number, node) in [(1, 0), (2, second_node)] {
             let id = task_id(number);
             let service = Bench::service();
@@ -78,13 +82,13 @@ fn switching_to_global_drops_replicated_tasks() {
         [(false, Active, 2), (true, Pause, 1), (true, Active, 2)]
     {
         bench.node(1, availability);
-        bench.update(1, |spec| ServiceSpec { mode: Mode::of(is_global, false), ..spec });
+        bench.update(1, |spec| ServiceSpec { mode: Mode::from_flags(is_global, false), ..spec });
         bench.converge(1);
         let slots: Vec<_> = bench.state.tasks().iter().map(|task| task.slot).collect();
         assert_eq!(slots.len(), expected, "{slots:?}");
         assert!(slots.iter().all(|slot| (*slot == 0) == is_global), "{slots:?}");
         let service = bench.state.services().get(Bench::service().object()).unwrap();
-        assert_eq!(wanted_tasks(&bench.state, service), u64::try_from(expected).unwrap());
+        assert_eq!(desired_tasks(&bench.state, service), u64::try_from(expected).unwrap());
     }
 }
 

@@ -36,8 +36,8 @@ impl Bench {
 
     /// Returns the numbers of wanted, completed and failed slots.
     fn counts(&self) -> [u64; 3] {
-        let JobProgress { wanted, completed, failed } = JobProgress::of(&self.state, self.job());
-        [wanted, completed, failed]
+        let JobProgress { desired, completed, failed } = JobProgress::of(&self.state, self.job());
+        [desired, completed, failed]
     }
 }
 
@@ -48,7 +48,7 @@ fn job_completes_every_slot_within_its_concurrency_limit() {
     for (slots, completed) in [(&[1, 2][..], 0), (&[3, 4], 2), (&[5], 4), (&[], 5)] {
         assert_eq!((bench.running_slots(), bench.counts()), (slots.to_vec(), [5, completed, 0]));
         let now = Timestamp::from_nanos(LATER);
-        assert_eq!(troubles(&bench.state, now), ServiceTroubles::default(), "{slots:?}");
+        assert_eq!(service_problems(&bench.state, now), ServiceProblems::default(), "{slots:?}");
         bench.converge(SECOND);
         bench.end_all(SECOND, TaskState::Complete);
     }
@@ -111,7 +111,7 @@ fn completed_slots_do_not_rerun_after_a_restore() {
     bench.settle(0);
     bench.end_all(0, TaskState::Complete);
     let node = Node::clone(bench.state.nodes().next().unwrap());
-    bench.state = bench.state.clone().alone(node);
+    bench.state = bench.state.clone().into_single_node(node);
     bench.settle(LATER);
     assert_eq!((bench.running_slots(), bench.counts()), (vec![2], [2, 1, 0]));
 }
@@ -131,8 +131,8 @@ fn finished_job_reports_no_obstacle() {
         bench.settle(0);
         set_availability(&mut bench, Availability::Pause);
         bench.end_all(0, TaskState::Complete);
-        assert_eq!(obstacle(&bench.state, bench.job()).is_some(), is_blocked);
-        let problems = troubles(&bench.state, Timestamp::from_nanos(LATER));
+        assert_eq!(placement_blocker(&bench.state, bench.job()).is_some(), is_blocked);
+        let problems = service_problems(&bench.state, Timestamp::from_nanos(LATER));
         assert_eq!(!problems.short.is_empty(), is_blocked);
     }
 }

@@ -19,7 +19,7 @@ impl Bench {
         let Node { id, addr, hostname, engine_version, .. } =
             Node::clone(self.state.node(node_id(n)).unwrap());
         let machine = Machine { runs_images: true, engine_silent_since, ..Machine::default() };
-        let level = Level::known();
+        let level = Level::max_supported();
         let machine = Some(machine);
         let description = ManagerDescription { addr, hostname, engine_version, level, machine };
         self.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
@@ -33,14 +33,14 @@ impl Bench {
         (task.id, node)
     }
 
-    fn obstacle(&self) -> Option<String> {
-        obstacle(&self.state, self.state.services().get(Self::service().object()).unwrap())
+    fn blocker(&self) -> Option<String> {
+        placement_blocker(&self.state, self.state.services().get(Self::service().object()).unwrap())
     }
 }
 
 /// Rejects every attempt immediately. Returns each attempt's node and the delay before it in
 /// seconds.
-fn tries(mut bench: Bench, count: usize) -> Vec<(u8, u64)> {
+fn reject_all(mut bench: Bench, count: usize) -> Vec<(u8, u64)> {
     let mut now = 0;
     let mut delay_ns = 0;
     let mut attempts = Vec::new();
@@ -65,12 +65,13 @@ fn rejected_task_tries_other_nodes_with_backoff() {
         (3, constrained(&["node.hostname==host-1"]), &[(1, 0), (1, 5), (1, 10)]),
         (3, constrained(&["node.hostname!=host-1"]), &[(0, 0), (2, 5), (0, 10)]),
     ] {
-        let mut actual = tries(Bench::with_engines(nodes, spec.clone()), expected.len());
+        let mut actual = reject_all(Bench::with_engines(nodes, spec.clone()), expected.len());
         // The order among equivalent nodes does not matter here.
         let order: Vec<_> = actual.iter().map(|(node, _)| *node).collect();
         if nodes > 1 && spec.placement.constraints.is_empty() {
             for (node, _) in &mut actual {
-                *node = u8::try_from(order.iter().position(|other| other == node).unwrap()).unwrap();
+                *node =
+                    u8::try_from(order.iter().position(|other| other == node).unwrap()).unwrap();
             }
         }
         assert_eq!(actual, expected, "{nodes} nodes, {:?}", spec.placement.constraints);
@@ -124,7 +125,7 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     bench.engine(0, since);
     bench.converge(2 * SECOND);
     assert_eq!(
-        (bench.spread(2), bench.obstacle()),
+        (bench.spread(2), bench.blocker()),
         (vec![1, 1], None),
         "existing containers are kept"
     );
@@ -135,7 +136,7 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     bench.update(4 * SECOND, |spec| ServiceSpec { replicas: 5, ..spec });
     bench.converge(4 * SECOND);
     let reason = "no suitable node (the Docker Engine is not responding on 2 nodes)";
-    assert_eq!(bench.obstacle().as_deref(), Some(reason));
+    assert_eq!(bench.blocker().as_deref(), Some(reason));
     // A service that runs a command does not need a Docker Engine.
     let id = ServiceId::from_entropy([8; 17]);
     let command = ServiceSpec { replicas: 2, ..spec("command") };
@@ -144,25 +145,25 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     assert_eq!(bench.spread(2), [2, 4]);
     bench.engine(0, None);
     bench.converge(6 * SECOND);
-    assert_eq!((bench.spread(2), bench.obstacle()), (vec![3, 4], None));
+    assert_eq!((bench.spread(2), bench.blocker()), (vec![3, 4], None));
 }
 
 #[test]
 fn global_service_reports_waiting_for_an_engine() {
     let mut bench = Bench::with_engines(NODES, ServiceSpec { mode: Mode::Global, ..image() });
     bench.converge(0);
-    assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));
+    assert_eq!((bench.spread(NODES), bench.blocker()), (vec![1, 1, 1], None));
     bench.engine(1, Some(Timestamp::from_nanos(SECOND)));
-    assert_eq!(bench.obstacle(), None, "the existing task keeps running");
+    assert_eq!(bench.blocker(), None, "the existing task keeps running");
     let task = bench.state.tasks().on_node(node_id(1)).next().unwrap().id;
     bench.report(2 * SECOND, task, TaskState::Failed);
     bench.converge(60 * SECOND);
     assert_eq!(bench.spread(NODES), [1, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
-    assert_eq!(wanted_tasks(&bench.state, service), 3);
+    assert_eq!(desired_tasks(&bench.state, service), 3);
     let reason = "no suitable node (the Docker Engine is not responding on 1 node)";
-    assert_eq!(bench.obstacle().as_deref(), Some(reason));
+    assert_eq!(bench.blocker().as_deref(), Some(reason));
     bench.engine(1, None);
     bench.converge(61 * SECOND);
-    assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));
+    assert_eq!((bench.spread(NODES), bench.blocker()), (vec![1, 1, 1], None));
 }

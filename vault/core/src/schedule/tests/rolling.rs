@@ -80,7 +80,8 @@ impl Bench {
     /// Returns the numbers of running tasks with the current spec and with an older one.
     fn versions(&self) -> (usize, usize) {
         let current = self.state.services().get(Self::service().object()).unwrap().spec_index;
-        let running = self.state.tasks().iter().filter(|task| task.status.state == TaskState::Running);
+        let running =
+            self.state.tasks().iter().filter(|task| task.status.state == TaskState::Running);
         let (new, old): (Vec<_>, Vec<_>) = running.partition(|task| task.spec_index == current);
         (new.len(), old.len())
     }
@@ -97,7 +98,8 @@ pub(super) fn replicated(replicas: u64) -> ServiceSpec {
 }
 
 pub(super) fn placed(constraints: &[&str], preferences: &[&str]) -> Placement {
-    let to_strings = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+    let to_strings =
+        |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
     Placement::parse(&to_strings(constraints), &to_strings(preferences)).unwrap()
 }
 
@@ -151,12 +153,12 @@ fn max_replicas_per_node_is_enforced() {
     bench.converge(0);
     assert_eq!(bench.spread(2), [1, 1]);
     let service = bench.state.services().iter().next().unwrap();
-    let reason = obstacle(&bench.state, service);
+    let reason = placement_blocker(&bench.state, service);
     let expected = "no suitable node (max replicas per node limit exceed on 2 nodes)";
     assert_eq!(reason.as_deref(), Some(expected));
     bench.update(1, |spec| ServiceSpec { replicas: 2, ..spec });
     let service = bench.state.services().iter().next().unwrap();
-    assert_eq!(obstacle(&bench.state, service), None);
+    assert_eq!(placement_blocker(&bench.state, service), None);
 }
 
 #[test]
@@ -197,7 +199,7 @@ fn global_service_runs_one_task_per_suitable_node() {
     bench.converge(1);
     assert_eq!(bench.spread(4), [1, 0, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
-    assert_eq!(wanted_tasks(&bench.state, service), 1);
+    assert_eq!(desired_tasks(&bench.state, service), 1);
     bench.node(1, Availability::Active);
     bench.update(2, |spec| renamed(spec, "other"));
     bench.converge(2);
@@ -408,8 +410,13 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     bench.apply(0, Action::Node(NodeAction::Report(vec![(node_id(7), NodeStatus::Ready)])));
     let Node { id, addr, hostname, engine_version, .. } = first;
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let description =
-        ManagerDescription { addr, hostname, engine_version, level: Level::known(), machine };
+    let description = ManagerDescription {
+        addr,
+        hostname,
+        engine_version,
+        level: Level::max_supported(),
+        machine,
+    };
     bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     bench.apply(0, create_secret(5, "a"));
     let secret = grant(ObjectId::from_entropy([5; 17]), "a", "x");
@@ -424,7 +431,8 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
         let live =
             bench.live().into_iter().map(|id| Arc::clone(bench.state.tasks().get(id).unwrap()));
         let (engines, native): (Vec<_>, Vec<_>) = live.partition(|task| task.node == node_id(7));
-        let [on_engine, on_native] = [&engines[..], &native[..]].map(|tasks| (tasks[0].id, tasks.len()));
+        let [on_engine, on_native] =
+            [&engines[..], &native[..]].map(|tasks| (tasks[0].id, tasks.len()));
         (on_engine, on_native, engines[0].held[0].version)
     };
     let before = tasks(&bench);
@@ -459,7 +467,9 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     let reports = vec![TaskReport { task: native_task, status, held, seen }];
     bench.apply(23 * SECOND, Action::Service(ServiceAction::ReportTasks(id, reports)));
     let destroy_args = DestroyVersion { id: object, number: 3, is_forced: false };
-    let destroyed =
-        bench.apply(24 * SECOND, Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy_args)));
+    let destroyed = bench.apply(
+        24 * SECOND,
+        Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy_args)),
+    );
     assert_eq!(destroyed, Outcome::Done);
 }

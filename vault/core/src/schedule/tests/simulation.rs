@@ -28,7 +28,11 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         (0..4_u8).prop_map(Event::Command),
         (0..6_u8).prop_map(Event::Scale),
-        (0..3_u8, any::<bool>(), 0..3_u8).prop_map(|(limit, starts_first, action)| Event::Rules(limit, starts_first, action)),
+        (0..3_u8, any::<bool>(), 0..3_u8).prop_map(|(limit, starts_first, action)| Event::Rules(
+            limit,
+            starts_first,
+            action
+        )),
         (0..NODES, 0..3_u8).prop_map(|(n, to)| Event::Availability(n, to)),
         (0..NODES, any::<bool>()).prop_map(|(n, is_up)| Event::Reachable(n, is_up)),
         (any::<u8>(), any::<bool>()).prop_map(|(n, succeeds)| Event::End(n, succeeds)),
@@ -104,8 +108,10 @@ fn invariant_running_tasks_match_the_spec(bench: &Bench) {
     let mut slots: Vec<_> = running.iter().map(|task| task.slot).collect();
     slots.sort_unstable();
     assert_eq!(slots, (1..=service.spec.replicas).collect::<Vec<_>>(), "{service:?}");
-    let is_paused =
-        service.update.as_ref().is_some_and(|update| update.progress == crate::service::Progress::Paused);
+    let is_paused = service
+        .update
+        .as_ref()
+        .is_some_and(|update| update.progress == crate::service::Progress::Paused);
     let is_new = |task: &&Arc<Task>| task.spec_index == service.spec_index;
     assert!(is_paused || running.iter().all(is_new), "{:?} {running:?}", service.update);
 }

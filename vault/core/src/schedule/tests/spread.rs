@@ -23,13 +23,14 @@ fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let first = Node::clone(bench.state.nodes().next().unwrap());
     let Node { id, addr, hostname, engine_version, .. } = first.clone();
     let machine = Some(machine("b"));
-    let description = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    let description =
+        ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
     bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
     let worker = node_id(1);
     let pins = vec![KeyPin([2; 32])];
     let machine = claimed;
     let id = worker;
-    let level = Level::known();
+    let level = Level::max_supported();
     let node = Node { id, pins, role: Role::Worker, level, machine, ..first };
     bench.apply(0, Action::Node(NodeAction::Admit(Box::new(node))));
     bench.apply(0, Action::Service(ServiceAction::Remove(Bench::service())));
@@ -83,7 +84,7 @@ fn stuck_removed_task_does_not_block_its_node() {
         with(image(), |task| task.image.as_mut().unwrap().options.reserved.nano_cpus = 1);
     bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(reserving.clone()))));
     let node = bench.state.nodes().next().unwrap();
-    assert_eq!(Reservations::of(&bench.state).lack(node, &reserving.task), None);
+    assert_eq!(Reservations::of(&bench.state).shortage(node, &reserving.task), None);
 }
 
 /// This took minutes when every grant of every task iterated over all tasks. The core cannot read a

@@ -10,8 +10,8 @@ const CRASHING: &str = "crashing";
 const SHORT: &str = "short";
 
 impl Bench {
-    fn trouble(&self, secs: u64) -> &'static str {
-        let problems = troubles(&self.state, Timestamp::from_nanos(secs * SECOND));
+    fn problem(&self, secs: u64) -> &'static str {
+        let problems = service_problems(&self.state, Timestamp::from_nanos(secs * SECOND));
         match (problems.crashing.len(), problems.short.len()) {
             (0, 0) => FINE,
             (1, 0) => CRASHING,
@@ -55,7 +55,7 @@ fn three_consecutive_quick_failures_are_a_crash_loop() {
     ] {
         let mut bench = Bench::with_replicas(1);
         let secs = bench.runs(count, run_secs, exit_state);
-        assert_eq!(bench.trouble(secs), expected, "{count} runs of {run_secs} s, {exit_state:?}");
+        assert_eq!(bench.problem(secs), expected, "{count} runs of {run_secs} s, {exit_state:?}");
     }
 }
 
@@ -64,14 +64,15 @@ fn crash_loop_clears_after_stable_minute_or_update() {
     let mut bench = Bench::with_replicas(1);
     let secs = bench.runs(3, 1, TaskState::Failed);
     bench.start(secs);
-    assert_eq!([59, 60].map(|offset| bench.trouble(secs + offset)), [CRASHING, FINE]);
+    assert_eq!([59, 60].map(|offset| bench.problem(secs + offset)), [CRASHING, FINE]);
     bench.update(secs * SECOND, with_another_command);
-    assert_eq!(bench.trouble(secs), FINE);
+    assert_eq!(bench.problem(secs), FINE);
 }
 
 #[test]
 fn unschedulable_tasks_are_reported_sooner_than_slow_starts() {
-    let unschedulable = ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
+    let unschedulable =
+        ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
     for (service, expected) in [
         (unschedulable, [FINE, SHORT, SHORT]),
         (spec("web"), [FINE, FINE, SHORT]),
@@ -80,7 +81,7 @@ fn unschedulable_tasks_are_reported_sooner_than_slow_starts() {
     ] {
         let mut bench = Bench::with(1, service.clone());
         bench.settle(0);
-        assert_eq!([65, 66, 606].map(|secs| bench.trouble(secs)), expected, "{service:?}");
+        assert_eq!([65, 66, 606].map(|secs| bench.problem(secs)), expected, "{service:?}");
     }
 }
 
@@ -101,7 +102,7 @@ fn expected_exit_is_not_reported_as_missing() {
     ] {
         let mut bench = Bench::with(1, ServiceSpec { restart, ..spec("web") });
         bench.runs(1, 1, exit_state);
-        assert_eq!(bench.trouble(3_600), expected, "{restart:?} {exit_state:?}");
+        assert_eq!(bench.problem(3_600), expected, "{restart:?} {exit_state:?}");
     }
 }
 
@@ -111,13 +112,13 @@ fn slow_update_triggers_no_warning() {
     let old = bench.start(0);
     bench.update(1_000 * SECOND, with_another_command);
     bench.settle(2_000 * SECOND);
-    assert_eq!((bench.live(), bench.trouble(2_001)), (vec![], FINE), "the old task is stopping");
+    assert_eq!((bench.live(), bench.problem(2_001)), (vec![], FINE), "the old task is stopping");
     bench.report(2_010 * SECOND, old, TaskState::Shutdown);
-    assert_eq!(bench.trouble(2_011), FINE, "the old task has stopped");
+    assert_eq!(bench.problem(2_011), FINE, "the old task has stopped");
     bench.settle(2_011 * SECOND);
-    assert_eq!(bench.trouble(2_300), FINE, "the new task is starting");
+    assert_eq!(bench.problem(2_300), FINE, "the new task is starting");
     bench.start(2_300);
-    assert_eq!(bench.trouble(9_000), FINE, "the new task is running");
+    assert_eq!(bench.problem(9_000), FINE, "the new task is running");
 }
 
 #[test]
@@ -129,5 +130,5 @@ fn task_on_lost_node_is_reported_after_a_minute() {
         Action::Node(NodeAction::Report(vec![(node_id(0), NodeStatus::Down)])),
     );
     bench.settle(1_000 * SECOND);
-    assert_eq!([1_065, 1_066].map(|secs| bench.trouble(secs)), [FINE, SHORT]);
+    assert_eq!([1_065, 1_066].map(|secs| bench.problem(secs)), [FINE, SHORT]);
 }

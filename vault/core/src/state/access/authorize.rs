@@ -98,7 +98,12 @@ impl State {
     }
 
     /// Rejects a command if the caller lacks a required right.
-    pub fn judge(&self, rights: &Rights, action: &Action, now: Timestamp) -> Result<(), Refusal> {
+    pub fn authorize(
+        &self,
+        rights: &Rights,
+        action: &Action,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
         if let Action::Access(PolicyChange::Request(step)) = action {
             self.policy.require_author(step, rights, now)?;
         }
@@ -122,7 +127,7 @@ impl State {
 
     /// Authorizes a log entry when it is applied. Returns the caller's rights, which are then used
     /// to redact the outcome.
-    pub(in crate::state) fn judge_entry(
+    pub(in crate::state) fn authorize_entry(
         &self,
         rights: Rights,
         action: &Action,
@@ -131,7 +136,7 @@ impl State {
         if planted::on(Bug::RightsNotRecheckedAtApply) {
             return Ok(Rights::root());
         }
-        self.judge(&rights, action, self.clock).map(|()| rights)
+        self.authorize(&rights, action, self.clock).map(|()| rights)
     }
 
     /// Returns the details about the caller to record in the audit log. Call this before the
@@ -153,7 +158,8 @@ impl State {
         let binding = needs.first().and_then(|need| rights.binding_for(need));
         if let Action::Access(PolicyChange::Request(step)) = action {
             let (detail, note) = self.policy.describe_request(step);
-            return Attribution::of(rights, binding, detail).map(|attribution| Attribution { note, ..attribution });
+            return Attribution::of(rights, binding, detail)
+                .map(|attribution| Attribution { note, ..attribution });
         }
         Attribution::of(rights, binding, detail)
     }
@@ -173,7 +179,7 @@ impl State {
 
     /// Returns how many more join tokens can be created. Tokens that are no longer valid do not
     /// count.
-    fn room_for_tokens(&self) -> usize {
+    fn free_token_slots(&self) -> usize {
         let live = self.tokens.iter().filter(|token| token.ended_at(self.clock()).is_none());
         TOKENS_MAX.saturating_sub(live.count())
     }
@@ -187,7 +193,9 @@ impl State {
             Action::Service(ServiceAction::Update(update)) => {
                 return needs_root(find_service(update.id), Some(&update.spec));
             }
-            Action::Service(ServiceAction::Rollback(id, _)) => return needs_root(find_service(*id), None),
+            Action::Service(ServiceAction::Rollback(id, _)) => {
+                return needs_root(find_service(*id), None);
+            }
             Action::Node(NodeAction::Update(update)) => {
                 let is_same =
                     |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
@@ -204,7 +212,7 @@ impl State {
             Action::Cluster(ClusterAction::CreateToken(new)) if new.role == Role::Manager => {
                 Some("create join tokens for managers")
             }
-            Action::Cluster(ClusterAction::CreateToken(_)) => (self.room_for_tokens()
+            Action::Cluster(ClusterAction::CreateToken(_)) => (self.free_token_slots()
                 <= TOKENS_FOR_ROOT)
                 .then_some("use the last free join token slots"),
             Action::Cluster(ClusterAction::RevokeToken(id)) => {

@@ -80,8 +80,8 @@ impl State {
         let mut by_change = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
         let mut pairs = 0_usize;
         for subject in subjects {
-            let before = held(&self.policy, subject, now);
-            let after = held(next, subject, now);
+            let before = active_bindings(&self.policy, subject, now);
+            let after = active_bindings(next, subject, now);
             let comparisons = if before == after { 1 } else { after.len().max(1) };
             pairs = pairs.saturating_add(before.len().max(1).saturating_mul(comparisons));
             if pairs > PAIRS_MAX {
@@ -106,14 +106,14 @@ impl State {
     }
 
     /// Returns the secrets whose values a subject can obtain, either directly or through a service.
-    pub fn reach(
+    pub fn reachable_secrets(
         &self,
         subject: &SubjectName,
         reader: &Rights,
         now: Timestamp,
     ) -> Result<Vec<Effect>, AccessRefusal> {
         reader.require(&RequiredRight::of_all(Verb::See, Kind::Access))?;
-        let mut bindings = held(&self.policy, subject, now);
+        let mut bindings = active_bindings(&self.policy, subject, now);
         bindings.retain(|binding| {
             [Verb::Read, Verb::Use].iter().any(|verb| binding.role.has(*verb, Kind::Secret))
         });
@@ -164,12 +164,14 @@ fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
 
 /// Returns the bindings of a subject and its groups. Each binding's expiry is capped at the time
 /// when the identity itself expires.
-fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
+fn active_bindings(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
     let identity = policy.identity(subject.as_str());
     let end = identity.map_or(FOREVER, |identity| identity.until);
-    let subjects = [subject].into_iter().chain(identity.into_iter().flat_map(|identity| &identity.groups));
+    let subjects =
+        [subject].into_iter().chain(identity.into_iter().flat_map(|identity| &identity.groups));
     let bindings = subjects.flat_map(|name| policy.bindings_of(name.as_str()));
-    let capped = bindings.map(|binding| Binding { until: binding.until.min(end), ..binding.clone() });
+    let capped =
+        bindings.map(|binding| Binding { until: binding.until.min(end), ..binding.clone() });
     capped.filter(|binding| now < binding.until).collect()
 }
 
@@ -181,16 +183,22 @@ fn rights_difference<'a>(
 ) -> impl Iterator<Item = RightChange> + 'a {
     let added = these.iter().filter(|binding| !others.contains(binding));
     added.flat_map(move |binding| {
-        Kind::ALL.iter().flat_map(move |kind| on_kind(binding, *kind, others, is_gain))
+        Kind::ALL.iter().flat_map(move |kind| changes_for_kind(binding, *kind, others, is_gain))
     })
 }
 
-fn on_kind(binding: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
+fn changes_for_kind(
+    binding: &Binding,
+    kind: Kind,
+    others: &[Binding],
+    is_gain: bool,
+) -> Vec<RightChange> {
     let names = binding.names.as_str();
     // Leave out the right to see nodes and the cluster. Almost every role has it, so it would
     // clutter every plan.
-    let is_reported =
-        |verb: &Verb| binding.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
+    let is_reported = |verb: &Verb| {
+        binding.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See)
+    };
     let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
     for verb in Verb::ALL.iter().copied().filter(is_reported) {
         let covering = others.iter().filter(|other| other.allows(verb, kind, names));

@@ -66,7 +66,9 @@ impl State {
         let mut facts = self.facts(rights, &scope, now)?;
         self.omit_oidc_identities(&mut facts, |identity| {
             let mut bindings = self.policy.bindings_of(identity.name.as_str()).iter();
-            identity.until != FOREVER || !identity.groups.is_empty() || bindings.any(|binding| now < binding.until)
+            identity.until != FOREVER
+                || !identity.groups.is_empty()
+                || bindings.any(|binding| now < binding.until)
         });
         let with_members: BTreeSet<_> =
             self.policy.identities().flat_map(|identity| &identity.groups).collect();
@@ -96,7 +98,7 @@ impl State {
         for difference in &differences {
             let change = self.change_of_fact(difference);
             let step = step_of(difference, new_id());
-            let needs = next.needs_in_batch(&step, now);
+            let needs = next.rights_for_batch_step(&step, now);
             let missing = || needs.iter().find_map(|need| rights.require(need).err());
             refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
             next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
@@ -108,14 +110,17 @@ impl State {
             return Err(too_large(changes.len()));
         }
         let built_in = SubjectName::built_in();
-        let identities = self.policy.identities().chain(next.identities()).map(|identity| &identity.name);
+        let identities =
+            self.policy.identities().chain(next.identities()).map(|identity| &identity.name);
         let subjects: BTreeSet<_> = identities
             .chain(&built_in)
             .chain(self.policy.provider_groups())
             .chain(next.provider_groups())
             .collect();
         let effects = self.effects(&next, subjects, &rights, now);
-        notes.extend(differences.iter().filter_map(|difference| self.note_on_login(difference, &next, now)));
+        notes.extend(
+            differences.iter().filter_map(|difference| self.note_on_login(difference, &next, now)),
+        );
         let can_manage =
             |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
         if can_manage(&rights)
@@ -185,7 +190,11 @@ impl State {
         notes.extend(present.keys().filter_map(|fact| self.note_on_tokens(fact)));
         let removals = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
         let differences: Vec<_> = removals.chain(additions).collect();
-        if differences.len() > PLAN_CHANGES_MAX { Err(too_large(differences.len())) } else { Ok((differences, notes)) }
+        if differences.len() > PLAN_CHANGES_MAX {
+            Err(too_large(differences.len()))
+        } else {
+            Ok((differences, notes))
+        }
     }
 
     /// Removes the identities that only log in through an OIDC provider from `facts`, so that the
@@ -222,12 +231,17 @@ impl State {
         let (Fact::Login(name, _), Some(declaration)) = (fact, declaration) else { return None };
         self.policy.identity(name.as_str())?;
         let rights = next.rights_of_subject(name, now);
-        let mut roles: Vec<_> =
-            rights.bindings().map(|binding| format!("{} over {}", binding.role, binding.names)).collect();
+        let mut roles: Vec<_> = rights
+            .bindings()
+            .map(|binding| format!("{} over {}", binding.role, binding.names))
+            .collect();
         let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
         roles.extend((rest > 0).then(|| format!("and {rest} more")));
         let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
-        Some(format!("Anyone with the login on line {} can act as {name}: {roles}.", declaration.line))
+        Some(format!(
+            "Anyone with the login on line {} can act as {name}: {roles}.",
+            declaration.line
+        ))
     }
 
     /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
@@ -273,15 +287,21 @@ impl State {
         let is_in_scope = |binding: &&Binding| {
             scope.is_empty() || scope.iter().any(|names| names.covers(binding.names.as_str()))
         };
-        let bindings =
-            self.policy.bindings().filter(|binding| now < binding.until).filter(is_in_scope).cloned();
+        let bindings = self
+            .policy
+            .bindings()
+            .filter(|binding| now < binding.until)
+            .filter(is_in_scope)
+            .cloned();
         let mut facts: BTreeMap<_, _> = bindings
-            .map(|binding| (Fact::Grant(binding.subject, binding.role, binding.names), binding.until))
+            .map(|binding| {
+                (Fact::Grant(binding.subject, binding.role, binding.names), binding.until)
+            })
             .collect();
         if !scope.is_empty() {
             return Ok(facts);
         }
-        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access).to(
+        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access).with_action(
             "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
         ))?;
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));

@@ -41,7 +41,7 @@ impl State {
             ) => RequiredRight::to_add_workers().into(),
             Action::Cert(action) => self.needs_of_cert(action),
             Action::Acme(action) => self.needs_of_acme(action),
-            Action::Access(step) => self.policy.needs(step, now),
+            Action::Access(step) => self.policy.required_rights(step, now),
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()
             }
@@ -109,9 +109,14 @@ impl State {
     fn needs_of_service(&self, action: &ServiceAction) -> Vec<RequiredRight> {
         match action {
             ServiceAction::Create(_, spec) => {
-                let service_right = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
+                let service_right =
+                    RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
                 let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
-                [service_right].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
+                [service_right]
+                    .into_iter()
+                    .chain(grants)
+                    .chain(on_networks(&[], &spec.task))
+                    .collect()
             }
             ServiceAction::Update(update) => {
                 self.needs_to_change(update.id, |_| Some(&update.spec))
@@ -162,12 +167,12 @@ impl State {
             let indexes: BTreeSet<_> =
                 running.map(|task| task.spec_index).chain([service.spec_index]).collect();
             let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
-            for spec in
-                specs.filter(|spec| spec.grants.iter().any(|grant| templates.contains(&grant.object)))
+            for spec in specs
+                .filter(|spec| spec.grants.iter().any(|grant| templates.contains(&grant.object)))
             {
                 let required =
                     on_grants(Verb::Use, &spec.grants).chain([on_service(Verb::Read, service)]);
-                needs.extend(required.map(|need| need.to(TO_WRITE_TEMPLATE)));
+                needs.extend(required.map(|need| need.with_action(TO_WRITE_TEMPLATE)));
             }
         }
         needs
@@ -183,7 +188,9 @@ impl State {
     ) -> Vec<RequiredRight> {
         let Some(service) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, service)];
-        if let Some(next) = next(service).filter(|next| !is_scaled_or_restarted(&service.spec, next)) {
+        if let Some(next) =
+            next(service).filter(|next| !is_scaled_or_restarted(&service.spec, next))
+        {
             let before = &service.spec.task.grants;
             let after = &next.task.grants;
             #[cfg(debug_assertions)]
@@ -215,8 +222,9 @@ impl RequiredRight {
     /// Returns the right required to query plugins. A secret's name and labels form the request to
     /// its plugin, so a caller who controls them can fetch any of the plugin's values.
     pub fn to_ask_drivers() -> Self {
-        Self::of_all(Verb::Write, Kind::Secret)
-            .to("choose what is requested from a plugin: that needs 'write' on all secrets")
+        Self::of_all(Verb::Write, Kind::Secret).with_action(
+            "choose what is requested from a plugin: that needs 'write' on all secrets",
+        )
     }
 }
 
@@ -251,7 +259,10 @@ pub(in crate::state) fn on_certificates(spec: &ServiceSpec) -> impl Iterator<Ite
 fn on_networks(existing: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
     let purpose = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
     let new = task.networks().iter().filter(|attachment| !existing.contains(attachment));
-    new.map(move |attachment| RequiredRight::new(Verb::Write, Kind::Service, attachment.network.as_str()).to(purpose))
+    new.map(move |attachment| {
+        RequiredRight::new(Verb::Write, Kind::Service, attachment.network.as_str())
+            .with_action(purpose)
+    })
 }
 
 /// Returns whether an update only scales the service or forces a restart.

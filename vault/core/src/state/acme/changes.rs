@@ -49,14 +49,15 @@ impl State {
             next.put_account(Account {
                 id: change.account,
                 external_key: binding_key.id,
-                key: unused(&next, key)?,
+                key: require_unused_key(&next, key)?,
                 contacts: contacts.clone(),
                 is_deactivated: false,
                 expiry_secs: now.secs().saturating_add(IDLE_ACCOUNT_SECS),
             });
             next.require_room(change.account)?;
         }
-        let account = next.account(change.account).filter(|account| account.key.digest() == change.signer);
+        let account =
+            next.account(change.account).filter(|account| account.key.digest() == change.signer);
         let account = Account::clone(account.ok_or_else(no_account)?);
         let key = self.acme_key_of(&account, now)?;
         Arc::make_mut(next.spent.entry(key.id).or_default())
@@ -93,7 +94,7 @@ impl State {
             ClientStep::Register { .. } => {}
             ClientStep::SetContacts(contacts) => account.contacts.clone_from(contacts),
             ClientStep::Deactivate => account.is_deactivated = true,
-            ClientStep::ChangeKey(key) => account.key = unused(next, key)?,
+            ClientStep::ChangeKey(key) => account.key = require_unused_key(next, key)?,
             ClientStep::Order(id, contents) => {
                 self.acme_request(&account, contents, now)?;
                 return add_order(next, account.id, *id, contents, now.secs());
@@ -123,7 +124,7 @@ pub(super) fn no_account() -> Problem {
         .because("this account does not exist: register with a key from 'coffer cert acme create'")
 }
 
-fn unused(acme: &Acme, key: &AccountKey) -> Result<AccountKey, Problem> {
+fn require_unused_key(acme: &Acme, key: &AccountKey) -> Result<AccountKey, Problem> {
     let Some(owner) = acme.account_with(key.digest()) else { return Ok(key.clone()) };
     let problem = ProblemKind::KeyInUse.because("an account already has this key");
     Err(Problem { account: Some(owner.id.to_string()), ..problem })

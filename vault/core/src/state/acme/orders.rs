@@ -6,7 +6,7 @@ use coffer_pki::acme::{Identifier, NewOrder, Problem, ProblemKind, certificate_i
 use coffer_pki::workload::{Name, Serial, Summary};
 
 use crate::acme::{Account, ExternalKey, Order};
-use crate::health::first_of;
+use crate::health::truncated_list;
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::workload::{CertificateRequest, Holder, Record};
@@ -39,10 +39,13 @@ impl State {
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
         // An order cannot specify a key usage, so it gets every usage that the profile allows.
         request.usage = Some(profile.usage());
-        profile.allow(&request).map_err(|refusal| ProblemKind::RejectedIdentifier.because(refusal.text))?;
+        profile
+            .allow(&request)
+            .map_err(|refusal| ProblemKind::RejectedIdentifier.because(refusal.text))?;
         if let Some(end_secs) = order.not_after_secs {
             request.ttl_secs = Some(end_secs.saturating_sub(now.secs()));
-            let invalid = |refusal| ProblemKind::Malformed.because(format!("invalid notAfter: {refusal}"));
+            let invalid =
+                |refusal| ProblemKind::Malformed.because(format!("invalid notAfter: {refusal}"));
             profile.allow(&request).map_err(invalid)?;
         }
         if let Some(id) = &order.replaces {
@@ -129,7 +132,7 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
             _ if subproblems.len() == NAMES_SHOWN => break,
             Ok(_) => ProblemKind::RejectedIdentifier.because(format!(
                 "the external account key allows only {}",
-                first_of(&key.spec.names(), NAMES_SHOWN)
+                truncated_list(&key.spec.names(), NAMES_SHOWN)
             )),
             Err(problem) => problem,
         };

@@ -133,7 +133,9 @@ impl State {
                 return Err(Problem::not_found());
             }
             Operation::Account { deactivates: true, .. } => Change(ClientStep::Deactivate),
-            Operation::Account { contacts: Some(contacts), .. } => Change(ClientStep::SetContacts(contacts)),
+            Operation::Account { contacts: Some(contacts), .. } => {
+                Change(ClientStep::SetContacts(contacts))
+            }
             Operation::Account { .. } => Reply(AcmeReply::Account(Arc::clone(account))),
             Operation::ChangeKey { account: id, old, new } => {
                 if id != account.id.as_str() || old != account.key {
@@ -144,7 +146,8 @@ impl State {
                 Change(ClientStep::ChangeKey(new))
             }
             Operation::Orders { .. } => {
-                let orders = self.acme.orders_of(account.id).filter(|order| now.secs() < order.expiry_secs);
+                let orders =
+                    self.acme.orders_of(account.id).filter(|order| now.secs() < order.expiry_secs);
                 Reply(AcmeReply::Orders(orders.map(|order| order.id).collect()))
             }
             Operation::NewOrder(contents) => Change(ClientStep::Order(new_id, contents)),
@@ -162,9 +165,9 @@ impl State {
             Operation::Finalize { order, csr } => {
                 self.plan_signing(account, &*find_order(order)?, &csr, now)?
             }
-            Operation::Certificate { order } => {
-                Reply(AcmeReply::Chain(find_order(order)?.chain.clone().ok_or_else(Problem::not_found)?))
-            }
+            Operation::Certificate { order } => Reply(AcmeReply::Chain(
+                find_order(order)?.chain.clone().ok_or_else(Problem::not_found)?,
+            )),
             Operation::Revoke { certificate, reason } => {
                 let holder = Holder::Acme { key: account.external_key, account: account.id };
                 self.plan_revocation(&certificate, reason, &account.key, Some(&holder))?
@@ -201,7 +204,8 @@ impl State {
         signer: &AccountKey,
         holder: Option<&Holder>,
     ) -> Result<AcmePlan, Problem> {
-        let record = Summary::of_der(certificate).and_then(|summary| self.acme_record(summary.serial?));
+        let record =
+            Summary::of_der(certificate).and_then(|summary| self.acme_record(summary.serial?));
         match record.filter(|record| record.key == signer.digest() || holder == Some(&record.request.holder)) {
             None => Err(ProblemKind::Unauthorized.because(
                 "sign with the account that ordered this certificate or with the certificate's key, or use: coffer cert revoke",

@@ -207,7 +207,7 @@ fn one_account_cannot_fill_its_keys_certificate_records() {
     for n in 0..100 {
         records.insert(record(n, request(account)));
     }
-    let has_room = |account| records.require_room(&record(100, request(account))).is_ok();
+    let has_room = |account| records.require_capacity(&record(100, request(account))).is_ok();
     assert_eq!([account, id(99)].map(has_room), [false, true]);
 }
 

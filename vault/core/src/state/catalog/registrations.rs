@@ -33,17 +33,23 @@ impl State {
         let registrations = &self.registrations;
         let name = new.spec.service.as_str();
         let purpose = "register with a right that it has only through an OIDC provider's group. Grant the role to the identity itself";
-        new.owner.rights(&self.policy, self.clock).require(&to_register(new).to(purpose))?;
+        new.owner
+            .rights(&self.policy, self.clock)
+            .require(&to_register(new).with_action(purpose))?;
         if self.services.by_name(&Folded::of(name)).is_some() {
             let text = format!("{name} is one of Coffer's services: register under another name");
             return Err(RefusalKind::Invalid.because(text));
         }
         let replaced = registrations.replaced_by(new).map(|old| old.serial);
-        let retained = registrations.of_owner(new.owner.id).filter(|instance| Some(instance.serial) != replaced);
+        let retained = registrations
+            .of_owner(new.owner.id)
+            .filter(|instance| Some(instance.serial) != replaced);
         let owned: Vec<&Registration> = retained.map(Arc::as_ref).chain([new]).collect();
         let on_agent = owned.iter().filter(|instance| instance.agent == new.agent);
         let mut ids = BTreeSet::new();
-        if let Some(check) = on_agent.flat_map(|instance| &instance.spec.checks).find(|check| !ids.insert(&check.id)) {
+        if let Some(check) =
+            on_agent.flat_map(|instance| &instance.spec.checks).find(|check| !ids.insert(&check.id))
+        {
             let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
             return Err(RefusalKind::Invalid.because(text));
         }

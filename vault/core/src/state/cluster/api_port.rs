@@ -3,7 +3,7 @@
 use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
 use crate::cluster::api_port::ApiCertificate;
 use crate::id::ObjectId;
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::state::State;
 use crate::state::command::Refusal;
 
@@ -23,13 +23,14 @@ impl State {
     /// Returns the extra right that is required to change one of the API port's secrets. A caller
     /// who replaces the pair decides which CA clients are told to trust, or can lock them all out.
     pub(in crate::state) fn need_for_api_secret(&self, id: ObjectId) -> Option<RequiredRight> {
-        let purpose = "change the API port's certificate or key: that needs root or an admin over '*'";
-        let need = || RequiredRight::of_all(Verb::Write, Kind::Cluster).to(purpose);
+        let purpose =
+            "change the API port's certificate or key: that needs root or an admin over '*'";
+        let need = || RequiredRight::of_all(Verb::Write, Kind::Cluster).with_action(purpose);
         self.api_secrets().any(|api_secret| api_secret == id).then(need)
     }
 
     /// Rejects the removal of a secret that the API port uses.
-    pub(in crate::state) fn refuse_api_secret(&self, secret: &Versioned) -> Result<(), Refusal> {
+    pub(in crate::state) fn refuse_api_secret(&self, secret: &Secret) -> Result<(), Refusal> {
         if self.api_secrets().all(|api_secret| api_secret != secret.id) {
             return Ok(());
         }

@@ -19,13 +19,13 @@ const DATES_DIFFER_SECS: u64 = 2 * 3_600;
 /// The most recent records of issued certificates, and the digest of the hash chain over all
 /// records.
 #[derive(Clone, Debug)]
-pub struct Issued {
+pub struct IssuedCertificates {
     count: u64,
     head: Digest,
     /// The retained records, keyed by sequence number.
     kept: OrdMap<u64, Arc<Record>>,
     /// Maps a certificate's digest to its sequence number.
-    known: OrdMap<Digest, u64>,
+    by_digest: OrdMap<Digest, u64>,
     /// The revoked certificates, keyed by serial number.
     revoked: OrdMap<Vec<u8>, Revoked>,
 }
@@ -38,19 +38,19 @@ pub struct Revoked {
     pub expiry_secs: u64,
 }
 
-impl Default for Issued {
+impl Default for IssuedCertificates {
     fn default() -> Self {
         Self {
             count: 0,
             head: CHAIN_START,
             kept: OrdMap::new(),
-            known: OrdMap::new(),
+            by_digest: OrdMap::new(),
             revoked: OrdMap::new(),
         }
     }
 }
 
-impl Issued {
+impl IssuedCertificates {
     /// Returns the total number of certificates ever issued.
     pub fn count(&self) -> u64 {
         self.count
@@ -72,23 +72,24 @@ impl Issued {
     }
 
     /// Returns whether a certificate is among the retained records.
-    pub fn knows(&self, certificate: Digest) -> bool {
-        self.known.contains_key(&certificate)
+    pub fn contains(&self, certificate: Digest) -> bool {
+        self.by_digest.contains_key(&certificate)
     }
 
     /// Returns whether a certificate issued at `issued_secs` should be among the retained records but
     /// is missing.
-    pub fn misses(&self, certificate: Digest, issued_secs: u64) -> bool {
+    pub fn is_missing(&self, certificate: Digest, issued_secs: u64) -> bool {
         // Allow some slack, because external issuers backdate certificates less than managers do,
         // which makes their certificates look newer than they are.
-        let slack_secs = if self.is_whole() { 0 } else { DATES_DIFFER_SECS };
+        let slack_secs = if self.is_complete() { 0 } else { DATES_DIFFER_SECS };
         let oldest = self.kept.get_min().map(|(_, oldest)| oldest.at_secs);
-        let is_in_range = oldest.is_some_and(|oldest| issued_secs.saturating_sub(slack_secs) > oldest);
-        is_in_range && !self.knows(certificate)
+        let is_in_range =
+            oldest.is_some_and(|oldest| issued_secs.saturating_sub(slack_secs) > oldest);
+        is_in_range && !self.contains(certificate)
     }
 
     /// Returns whether the records of all certificates ever issued are still retained.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         u64::try_from(self.kept.len()).is_ok_and(|retained| retained == self.count)
     }
 
@@ -100,7 +101,7 @@ impl Issued {
     /// Records a certificate, unless it is already among the retained records.
     fn push(&mut self, now: Timestamp, pem: &str) {
         let summary = CertificateSummary::of(pem);
-        if !self.knows(summary.certificate) {
+        if !self.contains(summary.certificate) {
             self.insert(Record::after(self.count, self.head, now.secs(), summary));
         }
     }
@@ -108,12 +109,12 @@ impl Issued {
     /// Appends a record, which must be newer than all others.
     pub(in crate::state) fn insert(&mut self, record: Record) {
         (self.count, self.head) = (record.number, record.chain);
-        self.known.insert(record.facts.certificate, record.number);
+        self.by_digest.insert(record.summary.certificate, record.number);
         self.kept.insert(record.number, Arc::new(record));
         while self.kept.len() > ISSUED_KEPT {
             let Some((number, oldest)) = self.kept.get_min().cloned() else { return };
             self.kept.remove(&number);
-            self.known.remove(&oldest.facts.certificate);
+            self.by_digest.remove(&oldest.summary.certificate);
         }
     }
 
@@ -138,8 +139,9 @@ impl Issued {
         // Also check the certificate in the node's record, because its entry may already have been
         // dropped from the log of issued certificates.
         let last = CertificateSummary::of(&node.certificate);
-        let summaries = self.kept.values().map(|record| &record.facts).chain([&last]);
-        let affected = summaries.filter(|summary| is_affected(summary) && summary.not_after_secs > trusted_secs);
+        let summaries = self.kept.values().map(|record| &record.summary).chain([&last]);
+        let affected = summaries
+            .filter(|summary| is_affected(summary) && summary.not_after_secs > trusted_secs);
         let to_revoke: Vec<_> =
             affected.map(|summary| (summary.serial.clone(), summary.not_after_secs)).collect();
         for (serial, expiry_secs) in to_revoke {
@@ -162,7 +164,7 @@ impl Issued {
 
 impl State {
     /// Returns the log of issued certificates.
-    pub fn issued(&self) -> &Issued {
+    pub fn issued(&self) -> &IssuedCertificates {
         &self.issued
     }
 
@@ -172,7 +174,7 @@ impl State {
     pub fn is_forged(&self, certificate: Digest, issued_secs: u64, node: &str) -> bool {
         let is_known =
             NodeId::parse(node).is_ok_and(|id| self.node(id).is_some() || self.was_removed(id));
-        !is_known || self.issued.misses(certificate, issued_secs)
+        !is_known || self.issued.is_missing(certificate, issued_secs)
     }
 
     /// Records the first certificate in a PEM bundle.

@@ -17,9 +17,9 @@ use crate::time::Timestamp;
 
 /// All retained tokens, keyed by ID.
 #[derive(Clone, Debug, Default)]
-pub struct Tokens(OrdMap<TokenId, Arc<Token>>);
+pub struct JoinTokens(OrdMap<TokenId, Arc<Token>>);
 
-impl Tokens {
+impl JoinTokens {
     pub fn get(&self, id: TokenId) -> Option<&Arc<Token>> {
         self.0.get(&id)
     }
@@ -63,7 +63,9 @@ impl Tokens {
         let invalid = self.0.values().filter_map(|token| Some((token.ended_at(now)?, token.id)));
         let mut invalid: Vec<_> = invalid.collect();
         invalid.sort_unstable();
-        let is_stale = |ended_at: &Timestamp| ended_at.secs().saturating_add(TOKENS_KEPT_SECS) <= trusted.secs();
+        let is_stale = |ended_at: &Timestamp| {
+            ended_at.secs().saturating_add(TOKENS_KEPT_SECS) <= trusted.secs()
+        };
         for (ended_at, id) in invalid {
             if !is_stale(&ended_at) && self.0.len() < TOKENS_MAX {
                 break;
@@ -79,7 +81,7 @@ impl Tokens {
 
     /// Revokes all join tokens, or only those for one role. This is used after the departure of a
     /// node that may have known them.
-    pub(in crate::state) fn revoke_known(&mut self, now: Timestamp, role: Option<Role>) {
+    pub(in crate::state) fn revoke_all(&mut self, now: Timestamp, role: Option<Role>) {
         let is_exposed = |token: &&Arc<Token>| {
             token.revoked_at.is_none() && role.is_none_or(|role| token.role == role)
         };
@@ -110,7 +112,7 @@ impl Tokens {
 
 impl State {
     /// Returns the join tokens other than the default ones.
-    pub fn tokens(&self) -> &Tokens {
+    pub fn tokens(&self) -> &JoinTokens {
         &self.tokens
     }
 
@@ -142,7 +144,7 @@ impl State {
             revoked_at: None,
             returning,
         });
-        stamp.event(ObjectKind::Token, EventAction::Create, id.object(), word(role));
+        stamp.event(ObjectKind::Token, EventAction::Create, id.object(), role_name(role));
         Ok(Outcome::Created(vec![id.object()]))
     }
 
@@ -155,7 +157,12 @@ impl State {
         let token = self.tokens.get(id).ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
         if token.revoked_at.is_none() {
             let revoked = Token { revoked_at: Some(stamp.at), ..Token::clone(token) };
-            stamp.event(ObjectKind::Token, EventAction::Update, id.object(), word(revoked.role));
+            stamp.event(
+                ObjectKind::Token,
+                EventAction::Update,
+                id.object(),
+                role_name(revoked.role),
+            );
             self.tokens.insert(revoked);
         }
         Ok(Outcome::Done)
@@ -163,7 +170,7 @@ impl State {
 }
 
 /// Returns the role name used in a token's events.
-fn word(role: Role) -> &'static str {
+fn role_name(role: Role) -> &'static str {
     match role {
         Role::Worker => "worker",
         Role::Manager => "manager",

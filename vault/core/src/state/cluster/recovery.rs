@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use crate::node::Node;
-use crate::secret::{Meta, Versioned};
+use crate::secret::{Meta, Secret};
 use crate::service::task::Task;
-use crate::state::{Members, State, VolumeReports};
+use crate::state::{NodeTable, State, VolumeReports};
 
 impl State {
     /// Returns the state with `node` as its only node. The other nodes are marked as removed and
     /// must rejoin with new IDs. Services are kept but their tasks are dropped, except for the
     /// finished tasks of jobs.
     #[must_use]
-    pub fn alone(mut self, node: Node) -> Self {
+    pub fn into_single_node(mut self, node: Node) -> Self {
         let others: Vec<_> = self.nodes.values().cloned().collect();
         for other in others {
             if other.id != node.id {
@@ -24,7 +24,7 @@ impl State {
         let meta =
             Meta { version_index: self.index, created_at: self.clock, updated_at: self.clock };
         self.removed.remove(&node.id);
-        self.nodes = Members::default();
+        self.nodes = NodeTable::default();
         self.volume_reports = VolumeReports::default();
         self.workload_mut().holdings.clear();
         self.reset_webhook();
@@ -37,15 +37,15 @@ impl State {
         for task in tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
         }
-        let scheduled: Vec<_> = self.scheduled().map(|secret| Versioned::clone(secret)).collect();
+        let scheduled: Vec<_> = self.scheduled().map(|secret| Secret::clone(secret)).collect();
         for mut secret in scheduled {
             secret.pause_rotation(self.index);
             self.secrets.insert(secret);
         }
         // Anyone who has the backup file knows all of its keys and tokens, so schedule key
         // rotations and revoke the join tokens.
-        self.lose_manager(self.index);
-        self.tokens.revoke_known(self.clock, None);
+        self.handle_manager_loss(self.index);
+        self.tokens.revoke_all(self.clock, None);
         // Log everyone out. Otherwise sessions and invitations that were revoked since the backup
         // would become valid again.
         Arc::make_mut(&mut self.policy).log_all_out();

@@ -12,7 +12,7 @@ use coffer_pki::rotation::{
 
 use crate::cluster::Cluster;
 use crate::cluster::root::{
-    Begin, Change, DENIED_MAX, LINKS_MAX, NodeTrust, RootRefusal, Roots, RotationStep,
+    BeginRotation, DENIED_MAX, LINKS_MAX, NodeTrust, RootChange, RootRefusal, Roots, RotationStep,
     TrustInstructions,
 };
 use crate::id::NodeId;
@@ -54,7 +54,7 @@ impl State {
             }
             RotationStep::RequestRenewal(id, nodes) => {
                 self.change_of(id)?;
-                return Ok(self.ask(stamp, &nodes));
+                return Ok(self.request_renewals(stamp, &nodes));
             }
             RotationStep::Acknowledge(node, ack) => return self.acknowledge(node, ack),
             RotationStep::Abort(id) => self.abort_root(stamp, id)?,
@@ -86,13 +86,13 @@ impl State {
     }
 
     /// Returns the rotation in progress, provided that it has this ID.
-    fn change_of(&mut self, id: u64) -> Result<&mut Change, Refusal> {
+    fn change_of(&mut self, id: u64) -> Result<&mut RootChange, Refusal> {
         let change = self.cluster_mut()?.roots.change.as_deref_mut();
         let change = change.ok_or(RootRefusal::NoRotation)?;
         if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
     }
 
-    fn begin_root(&mut self, stamp: &Stamp, begin_args: Begin) -> Result<(), Refusal> {
+    fn begin_root(&mut self, stamp: &Stamp, begin_args: BeginRotation) -> Result<(), Refusal> {
         self.refuse_old_keys(begin_args.key.iter())?;
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
@@ -113,7 +113,7 @@ impl State {
         }
         (roots.last_used, roots.last_rotation) = (begin_args.to, begin_args.id);
         roots.lifetime_secs = begin_args.lifetime_secs.or(roots.lifetime_secs);
-        let change = Change {
+        let change = RootChange {
             rotation,
             options: begin_args.options,
             generation: begin_args.to,
@@ -131,10 +131,14 @@ impl State {
         Ok(())
     }
 
-    pub(in crate::state) fn ask(&mut self, stamp: &Stamp, nodes: &[NodeId]) -> Outcome {
+    pub(in crate::state) fn request_renewals(
+        &mut self,
+        stamp: &Stamp,
+        nodes: &[NodeId],
+    ) -> Outcome {
         for id in nodes {
-            let asked_secs = Some(stamp.at.secs());
-            self.set_trust(*id, |trust| NodeTrust { asked_secs, ..trust });
+            let renewal_requested_secs = Some(stamp.at.secs());
+            self.set_trust(*id, |trust| NodeTrust { renewal_requested_secs, ..trust });
         }
         Outcome::Done
     }
@@ -148,7 +152,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         self.node_or_refuse(id)?;
         self.workload_index = stamp.index;
-        Ok(self.ask(stamp, &[id]))
+        Ok(self.request_renewals(stamp, &[id]))
     }
 
     /// Updates a node's trust state. The node's version index is not bumped, so that an operator's
@@ -237,7 +241,7 @@ impl State {
 
     /// Schedules the key, token and root CA rotations that are needed when a node stops being a
     /// manager, because that node knew all of the keys.
-    pub(in crate::state) fn lose_manager(&mut self, index: u64) {
+    pub(in crate::state) fn handle_manager_loss(&mut self, index: u64) {
         let last_rotation = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
         self.workload_mut().exposed_index = index;
         self.close_acme_keys();
@@ -245,14 +249,14 @@ impl State {
         if let Some(root) =
             self.cluster.as_mut().and_then(|cluster| Arc::make_mut(cluster).api_root.as_mut())
         {
-            root.is_known_to_former_manager = true;
+            root.is_exposed = true;
         }
     }
 
     /// Requests a data key rotation. Once it completes, the discarded root CA key can no longer be
     /// decrypted from any log, snapshot or file on a manager.
     fn forget_root_key(&mut self) {
-        self.wanted_epoch = self.wanted_epoch.max(Epoch(self.epoch.0.saturating_add(1)));
+        self.requested_epoch = self.requested_epoch.max(Epoch(self.epoch.0.saturating_add(1)));
     }
 
     /// Rejects a certificate unless it was signed by the current signing root.
@@ -271,16 +275,16 @@ impl State {
         Some(TrustInstructions {
             bundle: cluster.bundle(),
             ack: expected_ack.filter(|expected_ack| ack < Some(*expected_ack)),
-            is_to_renew: self.is_to_renew(node),
+            should_renew: self.should_renew(node),
         })
     }
 
     /// Returns whether a node should renew its certificate now, either because it was asked to or
     /// because its issuer is no longer trusted.
-    pub fn is_to_renew(&self, node: &Node) -> bool {
-        let NodeTrust { issuer, asked_secs, .. } = node.trust;
+    pub fn should_renew(&self, node: &Node) -> bool {
+        let NodeTrust { issuer, renewal_requested_secs, .. } = node.trust;
         let is_trusted = self.cluster.as_ref().is_none_or(|cluster| cluster.trusts(issuer));
-        asked_secs.is_some() || !is_trusted
+        renewal_requested_secs.is_some() || !is_trusted
     }
 
     /// Returns the progress and next step of the current root CA rotation.
@@ -297,9 +301,18 @@ impl State {
                 Role::Worker => RenewalRank::Worker,
             };
             let is_online = node.status == NodeStatus::Ready || Some(node.id) == leader;
-            let NodeTrust { issuer, asked_secs, ack, heard_secs, .. } = node.trust;
-            let seen_secs = if is_online { now_secs } else { heard_secs };
-            (node.id, NodeProgress { rank, seen_secs, issuer, asked_secs, ack })
+            let NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, .. } = node.trust;
+            let seen_secs = if is_online { now_secs } else { last_seen_secs };
+            (
+                node.id,
+                NodeProgress {
+                    rank,
+                    seen_secs,
+                    issuer,
+                    requested_secs: renewal_requested_secs,
+                    ack,
+                },
+            )
         };
         let nodes: BTreeMap<_, _> = self.nodes.values().map(progress_of).collect();
         let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);

@@ -14,7 +14,7 @@ use crate::cluster::join_token::{JoinTokenStatus, Token};
 use crate::limits::{HOLD_NS, REVIVED_LISTED_MAX};
 use crate::node::{Node, NodeStatus};
 use crate::secret::trash::DeletedSecret;
-use crate::secret::{Class, Meta, Versioned};
+use crate::secret::{Class, Meta, Secret};
 use crate::service::Service;
 use crate::service::task::Task;
 use crate::state::command::{Action, ClusterAction, NodeAction, Outcome, Refusal};
@@ -126,9 +126,9 @@ impl State {
             change.rotation.since_secs = since.plus(length_ns).secs();
         }
         self.change_nodes(|node| {
-            if node.status != NodeStatus::Ready && node.trust.heard_secs > 0 {
-                let last_seen = Timestamp::from_secs(node.trust.heard_secs);
-                node.trust.heard_secs = last_seen.plus(length_ns).secs();
+            if node.status != NodeStatus::Ready && node.trust.last_seen_secs > 0 {
+                let last_seen = Timestamp::from_secs(node.trust.last_seen_secs);
+                node.trust.last_seen_secs = last_seen.plus(length_ns).secs();
             }
         });
     }
@@ -174,13 +174,13 @@ impl State {
     /// Has the certificates replaced that were issued by a clock that has since been set back.
     fn replace_future_certificates(&mut self, stamp: &Stamp, now: Timestamp) {
         let is_future = |node: &&Arc<Node>| {
-            node.trust.asked_secs.is_none()
+            node.trust.renewal_requested_secs.is_none()
                 && Validity::of_first(node.certificate.as_bytes())
                     .is_some_and(|validity| validity.not_before_secs > now.secs())
         };
         let nodes: Vec<_> = self.nodes.values().filter(is_future).map(|node| node.id).collect();
         if !nodes.is_empty() {
-            self.ask(stamp, &nodes);
+            self.request_renewals(stamp, &nodes);
             self.workload_index = self.index;
         }
         if self.workload.records.has_archived_until(now.secs()) {
@@ -259,8 +259,9 @@ impl State {
     fn rewind_cluster(&mut self, rewind: &Rewind) {
         self.change_nodes(|node| {
             rewind_meta(&mut node.meta, rewind);
-            node.trust.heard_secs = rewind.event_secs(node.trust.heard_secs);
-            node.trust.asked_secs = node.trust.asked_secs.map(|secs| rewind.event_secs(secs));
+            node.trust.last_seen_secs = rewind.event_secs(node.trust.last_seen_secs);
+            node.trust.renewal_requested_secs =
+                node.trust.renewal_requested_secs.map(|secs| rewind.event_secs(secs));
         });
         let Some(cluster) = self.cluster.as_mut().map(Arc::make_mut) else { return };
         rewind_meta(&mut cluster.meta, rewind);
@@ -277,7 +278,10 @@ impl State {
             .chain(cluster.audit.managers.values_mut().map(|heads| &mut heads.at))
             .chain(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at))
             .chain(
-                cluster.webhook.iter_mut().flat_map(|webhook| &mut Arc::make_mut(webhook).status.dropped_at),
+                cluster
+                    .webhook
+                    .iter_mut()
+                    .flat_map(|webhook| &mut Arc::make_mut(webhook).status.dropped_at),
             );
         events.for_each(|time| *time = rewind.event(*time));
     }
@@ -311,7 +315,7 @@ fn rewind_meta(meta: &mut Meta, rewind: &Rewind) {
 }
 
 /// Returns a secret or config with its dates and its schedule moved.
-fn rewound(before: &Versioned, rewind: &Rewind) -> Versioned {
+fn rewound(before: &Secret, rewind: &Rewind) -> Secret {
     let mut object = before.clone();
     rewind_meta(&mut object.meta, rewind);
     for version in object.versions.iter_mut() {
@@ -325,7 +329,8 @@ fn rewound(before: &Versioned, rewind: &Rewind) -> Versioned {
         events.for_each(|time| *time = rewind.event(*time));
         for (number, deleted_at) in &mut lifecycle.deleted {
             // A deletion that is still to come keeps its date if the version predates the jump.
-            let is_new = before.version(*number).is_some_and(|version| version.created_at > rewind.to);
+            let is_new =
+                before.version(*number).is_some_and(|version| version.created_at > rewind.to);
             if *deleted_at <= rewind.from || is_new {
                 *deleted_at = rewind.expiry(*deleted_at);
             }

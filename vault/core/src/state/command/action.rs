@@ -194,7 +194,9 @@ impl Action {
             Self::Secret(action) => action.objects(),
             Self::Service(action) => action.objects(),
             Self::Node(action) => Vec::from_iter(action.node().map(NodeId::object)),
-            Self::Cluster(ClusterAction::Create(create_args)) => vec![create_args.cluster.id.object()],
+            Self::Cluster(ClusterAction::Create(create_args)) => {
+                vec![create_args.cluster.id.object()]
+            }
             Self::Cluster(ClusterAction::ForceNewCluster(id)) => vec![id.object()],
             Self::Cluster(ClusterAction::CreateToken(new)) => vec![new.id.object()],
             Self::Cluster(ClusterAction::RevokeToken(id)) => vec![id.object()],
@@ -211,7 +213,8 @@ impl Action {
 
 impl SecretAction {
     fn versions(&self) -> Vec<u32> {
-        let numbers = |versions: &[(ObjectId, u32)]| versions.iter().map(|(_, number)| *number).collect();
+        let numbers =
+            |versions: &[(ObjectId, u32)]| versions.iter().map(|(_, number)| *number).collect();
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),
             Self::Copy((_, number), _) => vec![*number, 1],

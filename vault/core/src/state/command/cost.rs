@@ -74,7 +74,8 @@ impl State {
                 changes.len().saturating_mul(UNITS_PER_SERVICE)
             }
             Action::Service(ServiceAction::ReportTasks(_, reports)) => {
-                let held_counts = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
+                let held_counts =
+                    reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
                 sum(held_counts.map(|count| (count / ITEMS_PER_UNIT).max(1)))
             }
             Action::Secret(
@@ -106,9 +107,10 @@ impl State {
                 let units = usize::try_from(bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX);
                 self.cost_of_value(put.id).saturating_add(units)
             }
-            KeyAction::Delete(name, _) => {
-                self.configs().by_name(&name.folded()).map_or(1, |config| self.cost_of_value(config.id))
-            }
+            KeyAction::Delete(name, _) => self
+                .configs()
+                .by_name(&name.folded())
+                .map_or(1, |config| self.cost_of_value(config.id)),
             KeyAction::DeleteTree(prefix) => {
                 sum(self.keys_under(prefix).map(|config| self.cost_of_value(config.id)))
             }

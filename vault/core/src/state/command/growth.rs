@@ -60,17 +60,17 @@ pub enum CapacityError {
     )]
     Memory { used: u64, budget: u64 },
     #[error(
-        "the cluster would have {asked} tasks, but the limit is {most} (large tasks count as several): scale services down, or remove some"
+        "the cluster would have {requested} tasks, but the limit is {max} (large tasks count as several): scale services down, or remove some"
     )]
-    Tasks { asked: u64, most: u64 },
+    Tasks { requested: u64, max: u64 },
     #[error(
         "the secrets, configs and services under your prefix would use {used} bytes of memory, but the limit for the prefix is {share} bytes: remove some, or ask an operator to raise --prefix-share"
     )]
     MemoryShare { used: u64, share: u64 },
     #[error(
-        "the services under your prefix would have {asked} tasks, but the limit for the prefix is {share} (large tasks count as several): scale services down, or ask an operator to raise --prefix-share"
+        "the services under your prefix would have {requested} tasks, but the limit for the prefix is {share} (large tasks count as several): scale services down, or ask an operator to raise --prefix-share"
     )]
-    TaskShare { asked: u64, share: u64 },
+    TaskShare { requested: u64, share: u64 },
 }
 
 impl State {
@@ -116,7 +116,8 @@ impl State {
             Action::Service(ServiceAction::Rollback(id, _)) => {
                 let service = self.services().get(id.object());
                 let previous = service.and_then(|service| service.previous.as_deref());
-                let growth = previous.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
+                let growth =
+                    previous.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
                 Growth { memory_bytes: 0, ..growth }
             }
             Action::Secret(_)
@@ -164,7 +165,7 @@ impl State {
             if is_root { limit } else { limit.saturating_sub(limit / ROOT_RESERVE_DIVISOR) }
         };
         if growth.memory_bytes > 0 {
-            let used = self.whole_memory_bytes().saturating_add(in_flight.memory_bytes);
+            let used = self.total_memory_bytes().saturating_add(in_flight.memory_bytes);
             let budget = available(memory_budget);
             if used > budget {
                 return Err(CapacityError::Memory { used, budget });
@@ -176,7 +177,7 @@ impl State {
             let requested = counts.fold(in_flight.tasks, u64::saturating_add);
             let max = available(TASKS_MAX);
             if requested > max {
-                return Err(CapacityError::Tasks { asked: requested, most: max });
+                return Err(CapacityError::Tasks { requested, max });
             }
         }
         Ok(())
@@ -214,7 +215,7 @@ impl State {
             let covered = in_flight.iter().filter(|(other, _)| names.covers(other.as_str()));
             covered.fold(Growth::default(), |sum, (_, growth)| sum.with(*growth))
         };
-        let total_bytes = self.whole_memory_bytes().saturating_add(sum(&Names::all()).memory_bytes);
+        let total_bytes = self.total_memory_bytes().saturating_add(sum(&Names::all()).memory_bytes);
         if growth.tasks == 0 && total_bytes <= share.memory_bytes {
             return Ok(());
         }
@@ -224,7 +225,7 @@ impl State {
             return Err(CapacityError::MemoryShare { used, share: share.memory_bytes });
         }
         if growth.tasks > 0 && requested > share.tasks {
-            return Err(CapacityError::TaskShare { asked: requested, share: share.tasks });
+            return Err(CapacityError::TaskShare { requested, share: share.tasks });
         }
         Ok(())
     }
@@ -237,7 +238,8 @@ impl State {
     /// subdivide it, or else to the narrowest one that has a writer.
     pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
         let covering = |verb, kind| {
-            let bindings = self.policy().bindings().filter(move |binding| binding.allows(verb, kind, name));
+            let bindings =
+                self.policy().bindings().filter(move |binding| binding.allows(verb, kind, name));
             bindings.map(|binding| &binding.names).filter(|names| names.is_path())
         };
         let length = |names: &&Names| names.prefix().len();
@@ -253,11 +255,12 @@ impl State {
 
     fn usage_of(&self, names: &Names) -> Growth {
         let nodes = self.nodes().count();
-        let values = named(self.secrets(), names).chain(named(self.configs(), names));
+        let values =
+            matching_objects(self.secrets(), names).chain(matching_objects(self.configs(), names));
         let deleted = self.trash.matching(names.clone(), None).map(|deleted| &deleted.secret);
         let values = values.map(AsRef::as_ref).chain(deleted);
         let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
-        let services = named(self.services(), names).map(|service| Growth {
+        let services = matching_objects(self.services(), names).map(|service| Growth {
             memory_bytes: service.memory_bytes(),
             tasks: tasks_of_service(service, nodes),
         });
@@ -265,7 +268,10 @@ impl State {
     }
 }
 
-fn named<'a, T: Named>(table: &'a Table<T>, names: &'a Names) -> impl Iterator<Item = &'a Arc<T>> {
+fn matching_objects<'a, T: Named>(
+    table: &'a Table<T>,
+    names: &'a Names,
+) -> impl Iterator<Item = &'a Arc<T>> {
     let entries = table.named_from(&Folded::of(names.prefix()), None);
     entries.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
 }
@@ -366,11 +372,11 @@ mod tests {
         let mut state = cluster();
         state.run(2, at(11, create_secret(5, "a")));
         for (index, action) in (3..).zip(changes(LONG)) {
-            let before = state.whole_memory_bytes();
+            let before = state.total_memory_bytes();
             let growth = state.growth(&action);
             assert!(growth.memory_bytes >= LONG, "{growth:?}");
             state.run(index, at(12, action));
-            let added = state.whole_memory_bytes() - before;
+            let added = state.total_memory_bytes() - before;
             assert_eq!(added, growth.memory_bytes, "entry {index}");
         }
         let [object, node, ..] = changes(LONG / 2);
@@ -382,13 +388,14 @@ mod tests {
     #[test]
     fn last_tenth_of_memory_is_reserved_for_root() {
         let state = cluster();
-        let used = state.whole_memory_bytes();
+        let used = state.total_memory_bytes();
         let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::CLUSTER });
         let growth = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         for (actor, max) in
             [(actor(Caller::Root), 1_000), (actor(Caller::Operator), 900), (None, 900)]
         {
-            let check = |bytes| state.check_capacity(actor.as_ref(), growth(bytes), growth(bytes), 1_000);
+            let check =
+                |bytes| state.check_capacity(actor.as_ref(), growth(bytes), growth(bytes), 1_000);
             assert_eq!(check(max - used), Ok(()), "{actor:?}");
             let refused = CapacityError::Memory { used: max + 1, budget: max };
             assert_eq!(check(max - used + 1), Err(refused), "{actor:?}");
@@ -422,7 +429,7 @@ mod tests {
         let max = TASKS_MAX - TASKS_MAX / ROOT_RESERVE_DIVISOR;
         state.run(2, at(11, create(8, "web", 10)));
         state.run(3, at(11, create(9, "api", max - 20)));
-        let refused = Err(CapacityError::Tasks { asked: max + 1, most: max });
+        let refused = Err(CapacityError::Tasks { requested: max + 1, max });
         for (action, expected) in [
             (create(10, "db", 10), Ok(())),
             (create(10, "db", 11), refused),

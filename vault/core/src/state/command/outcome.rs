@@ -68,10 +68,10 @@ pub enum Refusal {
     #[error("{kind} '{name}' is in use by the following {}: {}", services_word(.services), .services.join(", "))]
     InUse { kind: ObjectKind, name: SecretName, services: Vec<String> },
     #[error(
-        "cannot change {kind} '{name}': {why}, which would break the following {}: {}. Change or remove the grants first",
+        "cannot change {kind} '{name}': {reason}, which would break the following {}: {}. Change or remove the grants first",
         services_word(.services), .services.join(", ")
     )]
-    BreaksGrants { kind: ObjectKind, name: SecretName, why: String, services: Vec<String> },
+    BreaksGrants { kind: ObjectKind, name: SecretName, reason: String, services: Vec<String> },
     #[error("{}: {}", if .names.len() == 1 { "secret not found" } else { "secrets not found" }, .names.join(", "))]
     GrantedSecretsMissing { names: Vec<String> },
     #[error("{}: {}", if .names.len() == 1 { "config not found" } else { "configs not found" }, .names.join(", "))]
@@ -95,8 +95,8 @@ pub enum Refusal {
     NoVersion { kind: ObjectKind, name: SecretName, version: VersionRef },
     #[error("{kind} '{name}' has no previous version to roll back to")]
     NoPrevious { kind: ObjectKind, name: SecretName },
-    #[error("version {number} of {kind} '{name}' is {why}")]
-    VersionNeeded { kind: ObjectKind, name: SecretName, number: u32, why: String },
+    #[error("version {number} of {kind} '{name}' is {reason}")]
+    VersionNeeded { kind: ObjectKind, name: SecretName, number: u32, reason: String },
     #[error(
         "version {number} of {kind} '{name}' is held by {}. Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         format_holders(.holders, *.others)

@@ -9,43 +9,48 @@ use crate::state::command::{Outcome, Refusal};
 
 /// The outcomes of the most recent requests.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Requests {
-    answers: OrdMap<RequestId, Outcome>,
+pub struct OutcomeCache {
+    outcomes: OrdMap<RequestId, Outcome>,
     /// The request IDs in arrival order. Invariant: contains each key of `answers` exactly once.
     order: Vector<RequestId>,
     /// The total number of objects that the cached outcomes refer to.
-    named: usize,
+    object_count: usize,
 }
 
-impl Requests {
+impl OutcomeCache {
     /// Returns the cached outcome of a request.
-    pub fn answer(&self, id: RequestId) -> Option<&Outcome> {
-        self.answers.get(&id)
+    pub fn outcome(&self, id: RequestId) -> Option<&Outcome> {
+        self.outcomes.get(&id)
     }
 
     /// Caches a request's outcome. Evicts the oldest outcomes if the cache has too many entries, or
     /// if its entries refer to too many objects in total.
     pub fn remember(&mut self, id: RequestId, outcome: Outcome, objects_max: usize) {
-        self.named = self.named.saturating_add(named(&outcome));
-        match self.answers.insert(id, outcome) {
+        self.object_count = self.object_count.saturating_add(count_objects(&outcome));
+        match self.outcomes.insert(id, outcome) {
             None => self.order.push_back(id),
-            Some(before) => self.named = self.named.saturating_sub(named(&before)),
+            Some(before) => {
+                self.object_count = self.object_count.saturating_sub(count_objects(&before))
+            }
         }
-        while self.order.len() > REQUESTS_KEPT || self.order.len() > 1 && self.named > objects_max {
-            let oldest = self.order.pop_front().and_then(|oldest| self.answers.remove(&oldest));
-            self.named = self.named.saturating_sub(oldest.as_ref().map_or(0, named));
+        while self.order.len() > REQUESTS_KEPT
+            || self.order.len() > 1 && self.object_count > objects_max
+        {
+            let oldest = self.order.pop_front().and_then(|oldest| self.outcomes.remove(&oldest));
+            self.object_count =
+                self.object_count.saturating_sub(oldest.as_ref().map_or(0, count_objects));
         }
     }
 
     /// Returns all cached outcomes, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, &Outcome)> {
-        self.order.iter().filter_map(|id| Some((*id, self.answers.get(id)?)))
+        self.order.iter().filter_map(|id| Some((*id, self.outcomes.get(id)?)))
     }
 }
 
 /// Counts the objects that an outcome refers to, as a measure of its size. Each object takes about
 /// 30 bytes.
-fn named(outcome: &Outcome) -> usize {
+fn count_objects(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Created(objects) => objects.len(),
         Outcome::Rotated(versions) => versions.len(),
@@ -68,20 +73,20 @@ mod tests {
 
     #[test]
     fn oldest_outcome_is_evicted_at_the_limit() {
-        let mut requests = Requests::default();
+        let mut requests = OutcomeCache::default();
         let id = |n: usize| RequestId(u128::try_from(n).unwrap().to_le_bytes());
         for n in 0..=REQUESTS_KEPT {
             requests.remember(id(n), Outcome::Done, 0);
         }
-        assert_eq!(requests.answer(id(0)), None);
-        assert_eq!(requests.answer(id(1)), Some(&Outcome::Done));
+        assert_eq!(requests.outcome(id(0)), None);
+        assert_eq!(requests.outcome(id(1)), Some(&Outcome::Done));
         assert_eq!(requests.iter().count(), REQUESTS_KEPT);
     }
 
     // Covers case 50 in docs/attacks.md.
     #[test]
     fn large_outcomes_are_evicted_by_object_count() {
-        let mut requests = Requests::default();
+        let mut requests = OutcomeCache::default();
         let id = |n| RequestId([n; 16]);
         let large = || Outcome::Created(vec![ObjectId::from_entropy([1; 17]); 10]);
         for (n, outcome, expected) in [

@@ -82,7 +82,7 @@ mod tests {
             Refusal::NumberTaken,
             Refusal::NoVersion { kind, name: secret_name(), version: VersionRef::Number(1) },
             Refusal::NoPrevious { kind, name: secret_name() },
-            Refusal::VersionNeeded { kind, name: secret_name(), number, why: text() },
+            Refusal::VersionNeeded { kind, name: secret_name(), number, reason: text() },
             Refusal::VersionHeld { kind, name: secret_name(), number, holders: vec![], others: 0 },
             Refusal::TooManyLabels { kind, name: secret_name() },
             Refusal::NamedTwice { kind, name: secret_name() },

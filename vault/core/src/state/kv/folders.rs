@@ -61,7 +61,8 @@ impl State {
 
     fn plain_keys(&self, rights: &Rights, class: Class, after: &str, limit: usize) -> Vec<String> {
         let after = Folded::of(after);
-        let names = rights.list(class, self.of_class(class), Some(&after)).map(|object| &object.name);
+        let names =
+            rights.list(class, self.of_class(class), Some(&after)).map(|object| &object.name);
         names.take_while(|name| !name.is_path()).take(limit).map(ToString::to_string).collect()
     }
 

@@ -1,18 +1,18 @@
 //! Gives an imported version the number, times and state that it has in another store.
 
 use crate::kv::{Origin, invalid};
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::state::State;
 use crate::state::command::Refusal;
 
 /// The highest number that an import may choose. It leaves room for later versions.
 const NUMBER_MAX: u32 = 1_000_000_000;
 
-pub(super) fn require_unused(secret: &Versioned, number: u32) -> Result<(), Refusal> {
+pub(super) fn require_unused(secret: &Secret, number: u32) -> Result<(), Refusal> {
     if (secret.next..=NUMBER_MAX).contains(&number) {
         return Ok(());
     }
-    let Versioned { name, next, .. } = secret;
+    let Secret { name, next, .. } = secret;
     Err(invalid(format!(
         "cannot import version {number} of '{name}': expected a number from {next} to {NUMBER_MAX}"
     ))
@@ -21,13 +21,11 @@ pub(super) fn require_unused(secret: &Versioned, number: u32) -> Result<(), Refu
 
 impl State {
     /// Applies `origin` to the version that has just become current.
-    pub(super) fn apply_origin(
-        &self,
-        secret: &mut Versioned,
-        origin: Origin,
-    ) -> Result<(), Refusal> {
+    pub(super) fn apply_origin(&self, secret: &mut Secret, origin: Origin) -> Result<(), Refusal> {
         let number = secret.current();
-        if origin.is_destroyed || origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock) {
+        if origin.is_destroyed
+            || origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock)
+        {
             self.refuse_followed(secret, &[number].into())?;
         }
         if let Some(version) = secret.versions.last_mut() {

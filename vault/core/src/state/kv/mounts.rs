@@ -7,7 +7,7 @@ use crate::kv::{Folder, MOUNTS_MAX, Mount, MountChange, MountName, REFRESH_SECS_
 use crate::limits::BATCH_MAX;
 use crate::name::Folded;
 use crate::secret::lifecycle::WriteRules;
-use crate::secret::{Class, VersionLimit, Versioned};
+use crate::secret::{Class, Secret, VersionLimit};
 use crate::state::command::{Outcome, Refusal};
 use crate::state::{Stamp, State};
 
@@ -29,32 +29,38 @@ impl State {
 
     fn ids_under(&self, prefix: &str) -> impl Iterator<Item = ObjectId> {
         let entries = self.secrets().named_from(&Folded::of(prefix), None);
-        entries.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, secret)| secret.id)
+        entries
+            .take_while(move |(name, _)| name.as_str().starts_with(prefix))
+            .map(|(_, secret)| secret.id)
     }
 
-    pub(super) fn mount_of(&self, class: Class, object: &Versioned) -> Option<&Mount> {
+    pub(super) fn mount_of(&self, class: Class, object: &Secret) -> Option<&Mount> {
         self.mounts.get(MountName::of(&object.name)).filter(|_| class.is_secret())
     }
 
     /// Returns how many versions of an object are kept. As in Vault, this is the larger of its own
     /// limit and its mount's.
-    pub fn version_limit(&self, class: Class, object: &Versioned) -> VersionLimit {
+    pub fn version_limit(&self, class: Class, object: &Secret) -> VersionLimit {
         if is_key(class, &object.name) {
             return VersionLimit::ONE;
         }
         let mount_limit = self.mount_of(class, object).map(|mount| mount.limit).unwrap_or_default();
         let limit = object.limit.max(mount_limit);
-        if limit.setting() == 0 && object.name.is_path() { VersionLimit::OF_PATHS } else { limit }
+        if limit.setting() == 0 && object.name.is_path() {
+            VersionLimit::PATH_DEFAULT
+        } else {
+            limit
+        }
     }
 
     /// Returns the rules for an object's new versions, including those of its mount.
-    pub fn write_rules(&self, class: Class, object: &Versioned) -> WriteRules {
+    pub fn write_rules(&self, class: Class, object: &Secret) -> WriteRules {
         let mount_rules = self.mount_of(class, object).map(|mount| mount.rules).unwrap_or_default();
         object.lifecycle().rules.and(mount_rules)
     }
 
     /// Rejects a rotation without a condition if the object requires check-and-set.
-    pub fn allow_unconditional(&self, class: Class, object: &Versioned) -> Result<(), Refusal> {
+    pub fn allow_unconditional(&self, class: Class, object: &Secret) -> Result<(), Refusal> {
         if !self.write_rules(class, object).cas_required {
             return Ok(());
         }
@@ -66,7 +72,7 @@ impl State {
     }
 
     /// Returns how often polling clients should read a secret.
-    pub fn refresh_secs(&self, secret: &Versioned) -> u32 {
+    pub fn refresh_secs(&self, secret: &Secret) -> u32 {
         let configured = self.mount_of(Class::Secret, secret).map(|mount| mount.refresh_secs);
         configured.filter(|secs| *secs > 0).unwrap_or(REFRESH_SECS_DEFAULT)
     }

@@ -10,18 +10,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::ObjectId;
 use crate::kv::{Key, Mark};
 use crate::secret::lifecycle::VersionStatus;
-use crate::secret::{Class, Version, VersionLabel, Versioned};
+use crate::secret::{Class, Secret, Version, VersionLabel};
 use crate::state::command::{Outcome, Refusal};
 use crate::state::{Stamp, State};
 use crate::time::Timestamp;
 
 impl State {
     /// Returns an object's retained and destroyed versions, ordered by number.
-    pub fn version_statuses(&self, object: &Versioned) -> Vec<VersionStatus> {
+    pub fn version_statuses(&self, object: &Secret) -> Vec<VersionStatus> {
         let lifecycle = object.lifecycle();
         let followed = LazyCell::new(|| self.followed([object]));
-        let retained = object.versions.iter().map(|version| (version.number, version.created_at, false));
-        let destroyed = lifecycle.destroyed.iter().map(|(number, created_at)| (*number, *created_at, true));
+        let retained =
+            object.versions.iter().map(|version| (version.number, version.created_at, false));
+        let destroyed =
+            lifecycle.destroyed.iter().map(|(number, created_at)| (*number, *created_at, true));
         let status = |(number, created_at, is_destroyed)| {
             let deleted_at =
                 lifecycle.deleted.get(&number).filter(|_| !followed.contains(&(object.id, number)));
@@ -33,19 +35,19 @@ impl State {
     }
 
     /// Returns the status of one retained or destroyed version.
-    pub fn version_status(&self, object: &Versioned, number: u32) -> Option<VersionStatus> {
+    pub fn version_status(&self, object: &Secret, number: u32) -> Option<VersionStatus> {
         self.version_statuses(object).into_iter().find(|status| status.number == number)
     }
 
     /// Returns whether a version has not been deleted.
-    pub fn is_readable(&self, object: &Versioned, version: &Version, now: Timestamp) -> bool {
+    pub fn is_readable(&self, object: &Secret, version: &Version, now: Timestamp) -> bool {
         self.refuse_deleted(object, version.number, now).is_ok()
     }
 
     /// Rejects reading, granting or activating a deleted version.
     pub fn refuse_deleted(
         &self,
-        object: &Versioned,
+        object: &Secret,
         number: u32,
         now: Timestamp,
     ) -> Result<(), Refusal> {
@@ -55,12 +57,12 @@ impl State {
     /// Like `refuse_deleted`, but scans each service only once for all of the versions.
     pub(in crate::state) fn refuse_any_deleted<'a>(
         &self,
-        versions: impl IntoIterator<Item = (&'a Versioned, u32)>,
+        versions: impl IntoIterator<Item = (&'a Secret, u32)>,
         now: Timestamp,
     ) -> Result<(), Refusal> {
         // The deletion was stamped by another manager's clock, which may be ahead of `now`.
         let now = now.max(self.clock);
-        let is_due = |(object, number): &(&Versioned, u32)| {
+        let is_due = |(object, number): &(&Secret, u32)| {
             object.lifecycle().deleted.get(number).is_some_and(|deleted_at| *deleted_at <= now)
         };
         let due: Vec<_> = versions.into_iter().filter(is_due).collect();
@@ -72,19 +74,21 @@ impl State {
         let name = object.name.clone();
         let reason =
             format!("deleted. To restore it: coffer secret undelete --version {number} '{name}'");
-        Err(Refusal::VersionNeeded { kind, name, number, why: reason })
+        Err(Refusal::VersionNeeded { kind, name, number, reason })
     }
 
     /// Returns the versions that services, a canary or the API port depend on.
     fn followed<'a>(
         &self,
-        objects: impl IntoIterator<Item = &'a Versioned>,
+        objects: impl IntoIterator<Item = &'a Secret>,
     ) -> BTreeSet<(ObjectId, u32)> {
-        let objects: BTreeMap<_, _> = objects.into_iter().map(|object| (object.id, object)).collect();
+        let objects: BTreeMap<_, _> =
+            objects.into_iter().map(|object| (object.id, object)).collect();
         let mut visited = BTreeSet::new();
         let services = objects.keys().flat_map(|id| self.services_granted(*id));
-        let grants =
-            services.filter(|service| visited.insert(service.id)).flat_map(|service| &service.spec.task.grants);
+        let grants = services
+            .filter(|service| visited.insert(service.id))
+            .flat_map(|service| &service.spec.task.grants);
         let granted = grants.filter_map(|grant| {
             Some((grant.object, objects.get(&grant.object)?.resolve(&grant.version)?.number))
         });
@@ -97,7 +101,7 @@ impl State {
 
     /// Makes a version current. A deleted version does not become `previous`, because a grant may
     /// follow that label.
-    pub(in crate::state) fn make_current(&self, object: &mut Versioned, number: u32) {
+    pub(in crate::state) fn make_current(&self, object: &mut Secret, number: u32) {
         self.unlabel_deleted(object);
         if self.refuse_deleted(object, object.current(), self.clock).is_err() {
             object.tags.remove(&VersionLabel::current());
@@ -107,7 +111,7 @@ impl State {
 
     /// Removes `previous` from a deleted version, so that a grant of `standby` cannot fall back to
     /// it.
-    pub(in crate::state) fn unlabel_deleted(&self, object: &mut Versioned) {
+    pub(in crate::state) fn unlabel_deleted(&self, object: &mut Secret) {
         let Some(previous) = object.tags.get(&VersionLabel::previous()) else { return };
         if self.refuse_deleted(object, previous, self.clock).is_err()
             && self.is_standby_granted(object.id)
@@ -120,7 +124,7 @@ impl State {
     pub(in crate::state) fn schedule_deletion(
         &self,
         class: Class,
-        object: &mut Versioned,
+        object: &mut Secret,
         number: u32,
     ) {
         let secs = self.write_rules(class, object).delete_after_secs;
@@ -170,7 +174,7 @@ impl State {
 
     pub(super) fn refuse_followed(
         &self,
-        secret: &Versioned,
+        secret: &Secret,
         numbers: &BTreeSet<u32>,
     ) -> Result<(), Refusal> {
         let kind = Class::Secret.into();
@@ -186,14 +190,15 @@ impl State {
             let mut versions = grants.filter_map(|grant| secret.resolve(&grant.version));
             versions.any(|version| numbers.contains(&version.number))
         });
-        let mut services: Vec<_> = dependents.map(|service| service.spec.name.to_string()).collect();
+        let mut services: Vec<_> =
+            dependents.map(|service| service.spec.name.to_string()).collect();
         services.sort();
         if !services.is_empty() {
             return Err(Refusal::InUse { kind, name, services });
         }
         if let Some(number) = secret.canary_version().filter(|number| numbers.contains(number)) {
             let reason = "being tested by a canary: roll back to abort the canary first".to_owned();
-            return Err(Refusal::VersionNeeded { kind, name, number, why: reason });
+            return Err(Refusal::VersionNeeded { kind, name, number, reason });
         }
         if numbers.contains(&secret.current()) { self.refuse_api_secret(secret) } else { Ok(()) }
     }

@@ -65,12 +65,12 @@ impl State {
     /// Completes a manager's demotion to worker, and schedules the rotation of the keys and tokens
     /// that it had access to.
     fn finish_demotion(&mut self, stamp: &mut Stamp, node: Node) {
-        self.lose_manager(stamp.index);
-        self.tokens.revoke_known(stamp.at, Some(Role::Manager));
+        self.handle_manager_loss(stamp.index);
+        self.tokens.revoke_all(stamp.at, Some(Role::Manager));
         self.revoke_certificates(stamp.at, node.id, Some(Role::Manager));
         // The node's certificate is now revoked, so it needs a new one even if it is promoted again
         // immediately.
-        let trust = NodeTrust { asked_secs: Some(stamp.at.secs()), ..node.trust };
+        let trust = NodeTrust { renewal_requested_secs: Some(stamp.at.secs()), ..node.trust };
         self.change_node(stamp, Node { role: Role::Worker, raft_id: None, trust, ..node });
         let admitted = self.managers().filter(|other| other.seat.peer_key.is_some());
         for other in admitted.cloned().collect::<Vec<_>>() {

@@ -10,7 +10,7 @@ use crate::node::{KeyPin, Node};
 
 /// All node records. Invariant: each public key maps to the one node whose record lists it.
 #[derive(Clone, Debug, Default)]
-pub(in crate::state) struct Members {
+pub(in crate::state) struct NodeTable {
     records: OrdMap<NodeId, Arc<Node>>,
     keys: OrdMap<KeyPin, NodeId>,
     /// The memory used by operator-set node labels.
@@ -18,7 +18,7 @@ pub(in crate::state) struct Members {
     has_catalog_change: bool,
 }
 
-impl Members {
+impl NodeTable {
     pub(in crate::state) fn get(&self, id: &NodeId) -> Option<&Arc<Node>> {
         self.records.get(id)
     }

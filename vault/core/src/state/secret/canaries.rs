@@ -6,7 +6,7 @@ use crate::access::{RefusalKind, Rights, SubjectName, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::canary_timers::can_be_tried;
-use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
+use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
 use crate::state::{Stamp, State};
@@ -16,7 +16,7 @@ use crate::words::quoted;
 /// Rejects a canary of a version that is not pending, or that a canary is already testing.
 pub(in crate::state) fn require_untried(
     class: Class,
-    object: &Versioned,
+    object: &Secret,
     number: u32,
 ) -> Result<(), Refusal> {
     let reason = if object.pending().is_none_or(|pending| pending.number != number) {
@@ -28,19 +28,21 @@ pub(in crate::state) fn require_untried(
     };
     let kind = class.into();
     let name = object.name.clone();
-    Err(Refusal::VersionNeeded { kind, name, number, why: reason.to_owned() })
+    Err(Refusal::VersionNeeded { kind, name, number, reason: reason.to_owned() })
 }
 
 impl State {
     /// Rejects a canary that would pass at once, and so give services an untested version.
     pub(in crate::state) fn require_canary_service(
         &self,
-        objects: &[Versioned],
+        objects: &[Secret],
     ) -> Result<(), Refusal> {
         let canaries = || objects.iter().filter(|object| object.canary > 0);
         let current = VersionRef::Label(VersionLabel::current());
-        let granted = canaries().find(|object| self.grants_of(object.id).any(|grant| grant.version == current));
-        let Some(object) = granted.filter(|_| !canaries().any(|object| can_be_tried(self, object.id)))
+        let granted = canaries()
+            .find(|object| self.grants_of(object.id).any(|grant| grant.version == current));
+        let Some(object) =
+            granted.filter(|_| !canaries().any(|object| can_be_tried(self, object.id)))
         else {
             return Ok(());
         };
@@ -103,7 +105,7 @@ impl State {
     pub(crate) fn revoked_canary_author(
         &self,
         class: Class,
-        object: &Versioned,
+        object: &Secret,
         now: Timestamp,
     ) -> Option<&SubjectName> {
         self.canary_authors.get(&object.id).filter(|name| !self.may_write(name, class, object, now))
@@ -113,7 +115,7 @@ impl State {
         &self,
         subject: &SubjectName,
         class: Class,
-        object: &Versioned,
+        object: &Secret,
         now: Timestamp,
     ) -> bool {
         self.policy.rights_of_subject(subject, now).may(Verb::Write, class, object.name.as_str())
@@ -121,7 +123,7 @@ impl State {
 
     /// Returns the outcome of the object's last canary, but only if that canary tested the newest
     /// version and the version was rolled back.
-    pub(in crate::state) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
+    pub(in crate::state) fn reverted_canary(&self, object: &Secret) -> Option<&CanaryOutcome> {
         self.canary_outcome(object.id).filter(|outcome| {
             outcome.result != CanaryResult::Passed
                 && object.canary == 0
@@ -142,7 +144,7 @@ impl State {
         // `previous`, which a grant may follow.
         let breaks_grants = |(id, version): &(ObjectId, u32)| {
             let Some(before) = self.of_class(class).get(*id) else { return false };
-            let mut after = Versioned::clone(before);
+            let mut after = Secret::clone(before);
             after.activate(*version);
             self.protect_grants(class, before, &after).is_err()
         };
@@ -150,9 +152,11 @@ impl State {
         let to_failure = || Failure { service: String::new(), reason: reason.to_owned() };
         let failure = failure.or_else(|| targets.iter().any(breaks_grants).then(to_failure));
         let finish = |(id, version): (ObjectId, u32)| {
-            let object =
-                self.of_class(class).get(id).filter(|object| object.canary_version() == Some(version))?;
-            let mut object = Versioned::clone(object);
+            let object = self
+                .of_class(class)
+                .get(id)
+                .filter(|object| object.canary_version() == Some(version))?;
+            let mut object = Secret::clone(object);
             let number = if failure.is_some() { object.current() } else { version };
             self.make_current(&mut object, number);
             Some(object)
@@ -170,8 +174,8 @@ impl State {
     pub(in crate::state) fn note_canary_end(
         &mut self,
         stamp: &Stamp,
-        before: &Versioned,
-        after: &Versioned,
+        before: &Secret,
+        after: &Secret,
         otherwise: &CanaryResult,
     ) -> Option<Arc<[Change]>> {
         let version =
@@ -184,7 +188,7 @@ impl State {
         let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
         self.canary_authors.remove(&after.id);
         self.canary_outcomes.insert(after.id, Arc::new(outcome));
-        Some([Change { what: Change::CANARY, old, new }].into())
+        Some([Change { attribute: Change::CANARY, old, new }].into())
     }
 
     /// Decides whether a rollback aborts a canary or returns to the previous version.
@@ -194,7 +198,7 @@ impl State {
     pub(in crate::state) fn plan_rollback(
         &self,
         class: Class,
-        object: &Versioned,
+        object: &Secret,
     ) -> Result<RolledBack, Refusal> {
         let id = object.id;
         let current = object.current();
@@ -219,6 +223,6 @@ impl State {
             ),
             None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
         };
-        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, why: reason })
+        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, reason })
     }
 }

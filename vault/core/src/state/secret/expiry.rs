@@ -7,7 +7,7 @@ use imbl::OrdMap;
 
 use crate::access::{Kind, Rights, Verb};
 use crate::id::ObjectId;
-use crate::secret::Versioned;
+use crate::secret::Secret;
 use crate::secret::expiry::ExpiryChange;
 use crate::state::{Stamp, State};
 use crate::time::Timestamp;
@@ -21,7 +21,7 @@ pub struct ExpiringSecret {
 
 /// The secrets that need a new value, starting with those whose expiry is closest to now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ExpiryTroubles {
+pub struct ExpiryProblems {
     pub expired: Vec<ExpiringSecret>,
     pub expiring: Vec<ExpiringSecret>,
 }
@@ -31,13 +31,13 @@ pub struct ExpiryTroubles {
 pub(in crate::state) struct ExpiryIndex(OrdMap<(Timestamp, ObjectId), ExpiringSecret>);
 
 impl ExpiryIndex {
-    pub(in crate::state) fn insert(&mut self, secret: &Versioned) {
+    pub(in crate::state) fn insert(&mut self, secret: &Secret) {
         let Some(deadline) = secret.deadline() else { return };
         let entry = ExpiringSecret { name: secret.name.shared(), expires_at: deadline.expires_at };
         self.0.insert((deadline.warn_at, secret.id), entry);
     }
 
-    pub(in crate::state) fn remove(&mut self, secret: &Versioned) {
+    pub(in crate::state) fn remove(&mut self, secret: &Secret) {
         let Some(deadline) = secret.deadline() else { return };
         self.0.remove(&(deadline.warn_at, secret.id));
     }
@@ -54,7 +54,9 @@ impl State {
         let mut upcoming: Vec<&ExpiringSecret> = Vec::new();
         for ((warn_at, _), secret) in &self.secrets.expiring.0 {
             // A warning starts before the expiry, so all remaining secrets expire later.
-            if upcoming.len() == limit && upcoming.last().is_none_or(|last| last.expires_at <= *warn_at) {
+            if upcoming.len() == limit
+                && upcoming.last().is_none_or(|last| last.expires_at <= *warn_at)
+            {
                 break;
             }
             let rank = upcoming.partition_point(|other| other.expires_at <= secret.expires_at);
@@ -70,13 +72,13 @@ impl State {
     }
 
     /// Returns the secrets that have expired or expire soon.
-    pub fn expiry_troubles(&self, now: Timestamp) -> ExpiryTroubles {
+    pub fn expiry_problems(&self, now: Timestamp) -> ExpiryProblems {
         let due = self.secrets.expiring.0.iter().take_while(|((warn_at, _), _)| *warn_at <= now);
         let (mut expired, mut expiring): (Vec<ExpiringSecret>, _) =
             due.map(|(_, secret)| secret.clone()).partition(|secret| secret.expires_at <= now);
         expired.sort_by_key(|secret| Reverse(secret.expires_at));
         expiring.sort_by_key(|secret| secret.expires_at);
-        ExpiryTroubles { expired, expiring }
+        ExpiryProblems { expired, expiring }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::access::RefusalKind;
 use crate::secret::fields::{FieldName, Form};
-use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::secret::{Class, Secret, Version, VersionLabel, VersionRef};
 use crate::service::{Grant, Service, TaskSpec};
 use crate::state::State;
 use crate::state::command::Refusal;
@@ -28,8 +28,8 @@ impl State {
     pub(in crate::state) fn protect_grants(
         &self,
         class: Class,
-        before: &Versioned,
-        after: &Versioned,
+        before: &Secret,
+        after: &Secret,
     ) -> Result<(), Refusal> {
         let mut broken = BTreeMap::<_, BTreeSet<_>>::new();
         for service in self.services_granted(before.id) {
@@ -40,15 +40,20 @@ impl State {
         let Some((reason, services)) = broken.pop_first() else { return Ok(()) };
         let name = before.name.clone();
         let services = services.into_iter().collect();
-        Err(Refusal::BreaksGrants { kind: class.into(), name, why: reason.to_string(), services })
+        Err(Refusal::BreaksGrants {
+            kind: class.into(),
+            name,
+            reason: reason.to_string(),
+            services,
+        })
     }
 
     /// Checks a service's current spec, and the older ones that its tasks still run.
     fn breakage_of_service<'a>(
         &self,
         service: &'a Service,
-        before: &Versioned,
-        after: &Versioned,
+        before: &Secret,
+        after: &Secret,
     ) -> Option<Breakage<'a>> {
         let check_spec = |spec: &'a TaskSpec| {
             let mut grants = spec.grants.iter().filter(|grant| grant.object == before.id);
@@ -58,7 +63,7 @@ impl State {
             let mut tasks = self.tasks.of_service(service.id);
             tasks.any(|task| task.spec_index == index && !task.status.state.has_ended())
         };
-        let mut old_specs = service.former.iter();
+        let mut old_specs = service.earlier_specs.iter();
         check_spec(&service.spec.task).or_else(|| {
             old_specs.find_map(|(index, spec)| check_spec(spec).filter(|_| is_running(*index)))
         })
@@ -66,11 +71,12 @@ impl State {
 }
 
 /// Rejects a grant that its version, or the version of a running canary, cannot serve.
-pub(in crate::state) fn require_servable(grant: &Grant, object: &Versioned) -> Result<(), Refusal> {
+pub(in crate::state) fn require_servable(grant: &Grant, object: &Secret) -> Result<(), Refusal> {
     let Some(reason) = breakage(grant, object, object) else { return Ok(()) };
     let class = grant.class;
     let name = &object.name;
-    let text = format!("cannot grant {class} '{name}': {reason}. Check the grant's field and version");
+    let text =
+        format!("cannot grant {class} '{name}': {reason}. Check the grant's field and version");
     Err(RefusalKind::Invalid.because(text).into())
 }
 
@@ -86,7 +92,7 @@ pub(in crate::state) fn refuse_object_template(
     Err(RefusalKind::Invalid.because(text).into())
 }
 
-fn breakage<'a>(grant: &'a Grant, before: &Versioned, after: &Versioned) -> Option<Breakage<'a>> {
+fn breakage<'a>(grant: &'a Grant, before: &Secret, after: &Secret) -> Option<Breakage<'a>> {
     let follows = |label| grant.version == VersionRef::Label(label);
     let old = before.resolve(&grant.version);
     let Some(new) = after.resolve(&grant.version) else {

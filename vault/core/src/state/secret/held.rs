@@ -9,8 +9,8 @@ use crate::access::Names;
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::HOLDERS_NAMED_MAX;
-use crate::secret::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
-use crate::service::assignment::{Assignment, Assignments, Facts};
+use crate::secret::{Class, Move, Secret, VersionLabel, VersionLimit, VersionRef};
+use crate::service::assignment::{Assignment, Assignments, TaskMetadata};
 use crate::service::task::{ContainerStatus, HeldVersion, Task, TaskState, TaskStatus};
 use crate::service::volume::OnRotation;
 use crate::service::{Follow, Grant, TaskSpec};
@@ -99,12 +99,15 @@ impl State {
         let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
         let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant, orders));
         let service = self.services.get(task.service.object());
-        let facts = Facts {
+        let facts = TaskMetadata {
             service: task.service,
             service_name: self.holder_name(task.service),
             labels: service.map_or_else(Labels::default, |service| service.spec.labels.clone()),
             slot: task.slot,
-            team: service.and_then(|service| service.team.as_ref()).map_or("", Names::prefix).to_owned(),
+            team: service
+                .and_then(|service| service.team.as_ref())
+                .map_or("", Names::prefix)
+                .to_owned(),
         };
         let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
         Assignment {
@@ -112,7 +115,7 @@ impl State {
             desired: if is_draining { TaskState::Running } else { task.desired },
             reached,
             versions: versions.collect(),
-            seen: self.changed_last(grants),
+            seen: self.last_change_index(grants),
             certificates_revision: spec
                 .as_ref()
                 .filter(|spec| !spec.certificates.is_empty())
@@ -122,7 +125,7 @@ impl State {
     }
 
     /// Returns the log index of the latest change to any granted object.
-    fn changed_last(&self, grants: &[Grant]) -> u64 {
+    fn last_change_index(&self, grants: &[Grant]) -> u64 {
         let objects =
             grants.iter().filter_map(|grant| self.of_class(grant.class).get(grant.object));
         objects.map(|object| object.meta.version_index).max().unwrap_or(0)
@@ -146,9 +149,11 @@ impl State {
         }
         let is_new = task.status.state <= TaskState::Assigned;
         let is_staying = task.desired == TaskState::Running;
-        if is_staying && (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
-            let canary_version =
-                Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant, orders));
+        if is_staying && (is_new || is_live) && self.granted.contains(&(grant.object, task.service))
+        {
+            let canary_version = Some(task)
+                .filter(|_| is_live)
+                .and_then(|task| self.canary_version_for(task, grant, orders));
             return canary_version.or_else(|| self.version_of(grant));
         }
         // A task that has not started yet receives the versions that it was created with.
@@ -177,7 +182,7 @@ impl State {
     ///
     /// A chosen task gets the current version as `standby`, as it will after the activation.
     /// Otherwise it would reject the key that all other tasks still use.
-    pub(in crate::state) fn tried_by(
+    pub(in crate::state) fn canary_version_for(
         &self,
         task: &Task,
         grant: &Grant,
@@ -189,7 +194,10 @@ impl State {
         let has_current =
             || self.task_spec(task).is_some_and(|spec| spec.grants.iter().any(is_current));
         let is_chosen = object.canary > 0
-            && self.services.get(task.service.object()).is_some_and(|service| !service.spec.is_job())
+            && self
+                .services
+                .get(task.service.object())
+                .is_some_and(|service| !service.spec.is_job())
             && (is_current(grant) || grant.is_standby() && has_current())
             && self.canary_rank(task, orders).is_some_and(|rank| rank < object.canary);
         let pending = object.pending().filter(|_| is_chosen)?;
@@ -237,13 +245,23 @@ impl State {
         let rank = |task: &Arc<Task>| {
             let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
             let consumers = usage.map_or(&[][..], |usage| &usage.consumers);
-            let has_restarts = consumers.iter().any(|consumer| consumer.on_rotation == OnRotation::Restart);
+            let has_restarts =
+                consumers.iter().any(|consumer| consumer.on_rotation == OnRotation::Restart);
             let holds_canary = task.held.iter().any(is_canary);
-            (Reverse([holds_canary, self.is_ready(task.node), has_restarts, !consumers.is_empty()]), task.node)
+            (
+                Reverse([
+                    holds_canary,
+                    self.is_ready(task.node),
+                    has_restarts,
+                    !consumers.is_empty(),
+                ]),
+                task.node,
+            )
         };
         let is_staying =
             |task: &&Arc<Task>| task.desired < TaskState::Remove && !self.is_on_engine(task);
-        let ranked: BTreeSet<_> = self.tasks.of_service(service).filter(is_staying).map(rank).collect();
+        let ranked: BTreeSet<_> =
+            self.tasks.of_service(service).filter(is_staying).map(rank).collect();
         let mut seen = BTreeSet::new();
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
@@ -255,7 +273,8 @@ impl State {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
         let held = held.and_then(|held| self.only_granted(task, held));
-        let last_change = self.task_spec(task).map_or(0, |spec| self.changed_last(&spec.grants));
+        let last_change =
+            self.task_spec(task).map_or(0, |spec| self.last_change_index(&spec.grants));
         let has_held_change = held
             .as_ref()
             .is_some_and(|held| *held != task.held || task.seen < report.seen.min(last_change));
@@ -290,7 +309,8 @@ impl State {
     ) -> Option<Vec<HeldVersion>> {
         let spec = self.task_spec(task)?;
         let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
-        let mut held = ordered(held.into_iter().filter(|version| granted.contains(&version.object)));
+        let mut held =
+            ordered(held.into_iter().filter(|version| granted.contains(&version.object)));
         held.truncate(spec.grants.len());
         Some(held)
     }
@@ -299,7 +319,7 @@ impl State {
     /// services or held by tasks. Versions that tasks may have received but not yet reported are
     /// also kept, but only up to `VersionLimit::MAX`, so that an unresponsive node cannot exhaust
     /// memory.
-    pub(in crate::state) fn drop_old(&self, class: Class, object: &mut Versioned) {
+    pub(in crate::state) fn drop_old(&self, class: Class, object: &mut Secret) {
         let limit = self.version_limit(class, object);
         if !object.is_past(limit) {
             return object.prune_lifecycle(limit);
@@ -317,13 +337,15 @@ impl State {
     }
 
     /// Returns the versions that tasks may have received but not yet reported.
-    fn versions_in_transit(&self, object: &Versioned) -> BTreeSet<u32> {
+    fn versions_in_transit(&self, object: &Secret) -> BTreeSet<u32> {
         let mut numbers = BTreeSet::new();
         for service in self.services_holding(object.id) {
             let tasks = self.tasks.of_service(service);
             let running = tasks.filter(|task| self.may_hold_unreported(task));
             let Some(min_seen) = running.map(|task| task.seen).min() else { continue };
-            let moves = self.moves_followed(object, service).filter(|label_move| label_move.index > min_seen);
+            let moves = self
+                .moves_followed(object, service)
+                .filter(|label_move| label_move.index > min_seen);
             numbers.extend(moves.map(|label_move| label_move.number));
         }
         numbers
@@ -346,7 +368,7 @@ impl State {
     /// returned.
     fn moves_followed<'a>(
         &self,
-        object: &'a Versioned,
+        object: &'a Secret,
         service: ServiceId,
     ) -> impl Iterator<Item = &'a Move> {
         let followed: Option<Vec<_>> = self.services.get(service.object()).map(|service| {
@@ -355,7 +377,8 @@ impl State {
             grants.map(|grant| grant.version.clone()).collect()
         });
         object.versions.moves().iter().filter(move |label_move| {
-            let is_same_label = |version: &VersionRef| *version == VersionRef::Label(label_move.label.clone());
+            let is_same_label =
+                |version: &VersionRef| *version == VersionRef::Label(label_move.label.clone());
             followed.as_ref().is_none_or(|followed| followed.iter().any(is_same_label))
         })
     }
@@ -364,18 +387,20 @@ impl State {
     /// left a version that matches. A task that has not seen that index may hold the version.
     pub(in crate::state) fn last_move(
         &self,
-        object: &Versioned,
+        object: &Secret,
         service: ServiceId,
         matches: impl Fn(u32) -> bool,
     ) -> u64 {
         let moves = self.moves_followed(object, service);
-        let moves = moves.filter(|label_move| matches(label_move.number) && label_move.label != VersionLabel::standby());
+        let moves = moves.filter(|label_move| {
+            matches(label_move.number) && label_move.label != VersionLabel::standby()
+        });
         moves.map(|label_move| label_move.index).max().unwrap_or(0)
     }
 
     /// Counts a service's tasks that hold or may hold a version. A task may hold the version if a
     /// label that the task follows has pointed to that version since the task's node last reported.
-    fn may_hold(&self, object: &Versioned, number: u32, service: ServiceId) -> u64 {
+    fn may_hold(&self, object: &Secret, number: u32, service: ServiceId) -> u64 {
         let until = self.last_move(object, service, |moved| moved == number);
         let held = HeldVersion::new(object.id, number);
         let tasks = self.tasks.of_service(service).filter(|task| {
@@ -390,7 +415,7 @@ impl State {
     pub(in crate::state) fn refuse_held(
         &self,
         class: Class,
-        object: &Versioned,
+        object: &Secret,
         number: u32,
     ) -> Result<(), Refusal> {
         let services = self.services_holding(object.id).into_iter();
@@ -412,7 +437,7 @@ impl State {
                 "held by a container or a systemd unit: see 'coffer {class} versions {}', or use --force",
                 crate::words::quoted(&name)
             );
-            return Err(Refusal::VersionNeeded { kind, name, number, why: reason });
+            return Err(Refusal::VersionNeeded { kind, name, number, reason });
         }
         holders.sort_by(|a, b| a.service.cmp(&b.service));
         let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);

@@ -8,7 +8,7 @@ use crate::id::{NodeId, ObjectId};
 use crate::limits::LAG_WARN_SECS;
 use crate::node::{NodeStatus, Role};
 use crate::secret::canary::CanaryResult;
-use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
+use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::task::{HeldVersion, Task};
 use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUse};
 use crate::service::{Delivery, Follow, Grant, Service};
@@ -46,7 +46,7 @@ pub enum Lag {
 
 /// The problems with nodes and secret rotations that `coffer status` warns about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeliveryTroubles {
+pub struct DeliveryProblems {
     pub down_workers: Vec<String>,
     /// The secrets and configs for which some task, container or unit still has an outdated
     /// version.
@@ -78,7 +78,7 @@ impl fmt::Display for Lag {
 impl Service {
     /// Returns whether this service is supposed to have the given version, either because one of
     /// its grants resolves to it or because a canary is testing it.
-    pub(in crate::state) fn expects(&self, object: &Versioned, held: &HeldVersion) -> bool {
+    pub(in crate::state) fn expects(&self, object: &Secret, held: &HeldVersion) -> bool {
         let version = held.version;
         let current = VersionRef::Label(VersionLabel::current());
         let mut grants = self.spec.task.grants.iter().filter(|grant| grant.delivers(held));
@@ -91,13 +91,13 @@ impl Service {
 }
 
 /// Returns whether a holder has the current version or, as `standby`, the standby version.
-fn is_latest(object: &Versioned, held: &HeldVersion) -> bool {
+fn is_latest(object: &Secret, held: &HeldVersion) -> bool {
     held.version == if held.is_standby { object.standby() } else { object.current() }
 }
 
 /// Returns whether a holder's version is outdated. `service` is `None` if the holder's service was
 /// removed.
-fn is_outdated(service: Option<&Service>, object: &Versioned, held: &[HeldVersion]) -> bool {
+fn is_outdated(service: Option<&Service>, object: &Secret, held: &[HeldVersion]) -> bool {
     held.iter().any(|held| {
         !is_latest(object, held) && !service.is_some_and(|service| service.expects(object, held))
     })
@@ -115,13 +115,13 @@ fn versions_of(
 
 impl State {
     /// Returns the secret or config with this ID.
-    pub fn any_value(&self, id: ObjectId) -> Option<&Versioned> {
+    pub fn any_value(&self, id: ObjectId) -> Option<&Secret> {
         self.secrets().get(id).or_else(|| self.configs().get(id)).map(AsRef::as_ref)
     }
 
     /// Returns every task, container and systemd unit that holds a version of an object, according
     /// to the latest node reports.
-    pub fn holdings(&self, object: &Versioned) -> Vec<Holding> {
+    pub fn holdings(&self, object: &Secret) -> Vec<Holding> {
         let services = self.services_holding(object.id).into_iter();
         let tasks = services.flat_map(|service| self.tasks.of_service(service));
         let task_holdings = tasks.flat_map(|task| {
@@ -134,7 +134,7 @@ impl State {
     fn task_holding(
         &self,
         task: &Task,
-        object: &Versioned,
+        object: &Secret,
         version: u32,
         held: &[HeldVersion],
     ) -> Holding {
@@ -155,7 +155,7 @@ impl State {
     }
 
     /// Returns the containers and units that hold a version of an object.
-    pub fn consumer_holdings(&self, object: &Versioned) -> Vec<Holding> {
+    pub fn consumer_holdings(&self, object: &Secret) -> Vec<Holding> {
         let mut holdings = Vec::new();
         for (node, usage, consumer) in self.consumers_holding(object.id) {
             let service = self.service_named(&usage.volume);
@@ -166,7 +166,8 @@ impl State {
                     service: usage.volume.clone(),
                     name: consumer.name.clone(),
                     node,
-                    lag: is_outdated(service, object, held).then(|| self.lag(node, usage, consumer)),
+                    lag: is_outdated(service, object, held)
+                        .then(|| self.lag(node, usage, consumer)),
                 }
             }));
         }
@@ -179,7 +180,9 @@ impl State {
     ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
         self.volume_reports.holding(object).flat_map(|(node, report)| {
             let uses = report.volumes.iter();
-            uses.flat_map(move |usage| usage.consumers.iter().map(move |consumer| (node, usage, consumer)))
+            uses.flat_map(move |usage| {
+                usage.consumers.iter().map(move |consumer| (node, usage, consumer))
+            })
         })
     }
 
@@ -192,7 +195,12 @@ impl State {
         held.filter(move |held| held.object == object)
     }
 
-    pub(in crate::state) fn lag(&self, node: NodeId, usage: &VolumeUse, consumer: &Consumer) -> Lag {
+    pub(in crate::state) fn lag(
+        &self,
+        node: NodeId,
+        usage: &VolumeUse,
+        consumer: &Consumer,
+    ) -> Lag {
         match (consumer.kind, consumer.on_rotation) {
             _ if !self.is_ready(node) => Lag::NodeDown,
             (_, OnRotation::Restart) => {
@@ -274,31 +282,34 @@ impl State {
     }
 
     /// Collects the node and rotation problems that `coffer status` warns about.
-    pub fn delivery_troubles(&self, now: Timestamp) -> DeliveryTroubles {
-        let down =
-            self.nodes().filter(|node| node.role == Role::Worker && node.status == NodeStatus::Down);
+    pub fn delivery_problems(&self, now: Timestamp) -> DeliveryProblems {
+        let down = self
+            .nodes()
+            .filter(|node| node.role == Role::Worker && node.status == NodeStatus::Down);
         let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
         let failed = uses.filter(|usage| matches!(usage.restart, Restart::Failed(_)));
         let failed: BTreeSet<&String> = failed.map(|usage| &usage.volume).collect();
         let failed = failed.into_iter().filter(|name| self.restart_failure(name).is_some());
-        let mut problems = DeliveryTroubles {
+        let mut problems = DeliveryProblems {
             down_workers: down.map(|node| node.hostname.clone()).collect(),
             failed_restarts: failed.cloned().collect(),
             slow_to_stop: self.slow_to_stop(now),
-            ..DeliveryTroubles::default()
+            ..DeliveryProblems::default()
         };
         let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
         let held = self.tasks.iter().flat_map(|task| &task.held).chain(consumed);
-        let old = held
-            .filter(|held| self.any_value(held.object).is_some_and(|object| !is_latest(object, held)));
+        let old = held.filter(|held| {
+            self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
+        });
         for (class, object) in self.values_of(old.map(|held| held.object).collect()) {
             if self.has_lasting_lag(object, now) {
                 problems.lagging.push((class, object.name.to_string()));
             }
         }
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
-            let outcome =
-                self.reverted_canary(object).filter(|outcome| object.version(outcome.version).is_some());
+            let outcome = self
+                .reverted_canary(object)
+                .filter(|outcome| object.version(outcome.version).is_some());
             if outcome.is_some_and(|outcome| matches!(outcome.result, CanaryResult::Failed(_))) {
                 problems.failed_canaries.push((class, object.name.to_string()));
             }
@@ -306,14 +317,14 @@ impl State {
         problems
     }
 
-    fn values_of(&self, ids: BTreeSet<ObjectId>) -> impl Iterator<Item = (Class, &Versioned)> {
+    fn values_of(&self, ids: BTreeSet<ObjectId>) -> impl Iterator<Item = (Class, &Secret)> {
         ids.into_iter().filter_map(|id| {
             let lookup = |class| Some((class, self.of_class(class).get(id)?.as_ref()));
             lookup(Class::Secret).or_else(|| lookup(Class::Config))
         })
     }
 
-    fn has_lasting_lag(&self, object: &Versioned, now: Timestamp) -> bool {
+    fn has_lasting_lag(&self, object: &Secret, now: Timestamp) -> bool {
         let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
         self.holdings(object).into_iter().filter_map(|holding| holding.lag).any(|lag| match lag {
             Lag::NodeDown | Lag::NeedsRestart | Lag::RestartFailed(_) => true,

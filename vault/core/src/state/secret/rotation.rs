@@ -13,7 +13,7 @@ use crate::id::ServiceId;
 use crate::secret::canary::Failure;
 use crate::secret::canary_timers::can_be_tried;
 use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::service::Service;
 use crate::service::task::TaskState;
 use crate::state::command::{NewVersion, Outcome, Refusal, TaskChange};
@@ -30,7 +30,7 @@ impl State {
         stamp: &mut Stamp,
         action: RotationAction,
     ) -> Result<Outcome, Refusal> {
-        let secret = Versioned::clone(self.secrets.get(action.secret())?);
+        let secret = Secret::clone(self.secrets.get(action.secret())?);
         if let RotationAction::Change(_, change) = action {
             return self.change_schedule(stamp, secret, change).map(|()| Outcome::Done);
         }
@@ -61,7 +61,7 @@ impl State {
         let author = rotation.author.as_ref().map(ToString::to_string);
         stamp.audited = Some((author.unwrap_or_default(), format!("rotation {detail}")));
         // Keep the version index, so that a round's progress does not fail a conditional update.
-        let mut secret = Versioned::clone(self.secrets.get(id)?);
+        let mut secret = Secret::clone(self.secrets.get(id)?);
         self.notify_rotation_failure(&secret, &rotation);
         secret.set_rotation(Some(rotation));
         self.secrets.insert(secret);
@@ -71,8 +71,8 @@ impl State {
     /// Rejects a manual change after which any run of the job would disable a version in use.
     pub(in crate::state) fn protect_standby(
         &self,
-        before: &Versioned,
-        after: &Versioned,
+        before: &Secret,
+        after: &Secret,
     ) -> Result<(), Refusal> {
         if before.rotation().is_none_or(|rotation| rotation.schedule.job.is_none())
             || [after.current(), after.standby()].contains(&before.standby())
@@ -99,7 +99,7 @@ impl State {
     fn take_step(
         &mut self,
         stamp: &mut Stamp,
-        secret: Versioned,
+        secret: Secret,
         rotation: &mut Rotation,
         due: DueStep,
     ) -> Result<String, Refusal> {
@@ -126,13 +126,15 @@ impl State {
             }
             DueStep::Halt(version) => {
                 rotation.enter(RoundStep::Halted { version }, stamp.at);
-                rotation.trouble = Some(due::halted(&secret, version));
+                rotation.failure = Some(due::halted(&secret, version));
                 format!("halted: the canary of v{version} failed")
             }
             DueStep::Report(problem) => {
-                (rotation.failures, rotation.retry_at, rotation.trouble) = (0, None, problem);
-                self.audited_trouble(rotation)
-                    .map_or_else(|| "is no longer stuck".to_owned(), |reason| format!("stuck: {reason}"))
+                (rotation.failures, rotation.retry_at, rotation.failure) = (0, None, problem);
+                self.audited_problem(rotation).map_or_else(
+                    || "is no longer stuck".to_owned(),
+                    |reason| format!("stuck: {reason}"),
+                )
             }
         })
     }
@@ -148,7 +150,7 @@ impl State {
     fn create_pending(
         &mut self,
         stamp: &mut Stamp,
-        mut secret: Versioned,
+        mut secret: Secret,
         rotation: &mut Rotation,
         new: NewVersion,
     ) -> Result<String, Refusal> {
@@ -173,7 +175,7 @@ impl State {
     fn roll_out(
         &mut self,
         stamp: &mut Stamp,
-        before: &Versioned,
+        before: &Secret,
         rotation: &mut Rotation,
         version: u32,
     ) -> Result<String, Refusal> {
@@ -203,14 +205,14 @@ impl State {
         let delay_secs = 2_u64.saturating_pow(rotation.failures).min(RETRY_SECS_MAX);
         rotation.retry_at = Some(after(stamp.at, delay_secs));
         rotation.failures = rotation.failures.saturating_add(1);
-        rotation.trouble = Some(failure);
-        format!("failed: {}", self.audited_trouble(rotation).unwrap_or_default())
+        rotation.failure = Some(failure);
+        format!("failed: {}", self.audited_problem(rotation).unwrap_or_default())
     }
 
     /// Returns why a schedule is stuck or has failed, unless the reason reveals another team's
     /// service.
-    fn audited_trouble<'a>(&self, rotation: &'a Rotation) -> Option<&'a str> {
-        let Failure { service, reason } = rotation.trouble.as_ref()?;
+    fn audited_problem<'a>(&self, rotation: &'a Rotation) -> Option<&'a str> {
+        let Failure { service, reason } = rotation.failure.as_ref()?;
         let rights = self.rights_of_author(rotation.author.as_ref(), self.clock);
         let is_visible = service.is_empty() || rights.may(Verb::See, Kind::Service, service);
         Some(if is_visible { reason } else { "it is waiting for another team's service" })
@@ -220,7 +222,7 @@ impl State {
 impl Rotation {
     fn enter(&mut self, step: RoundStep, now: Timestamp) {
         (self.step, self.step_at) = (step, now);
-        (self.failures, self.retry_at, self.trouble) = (0, None, None);
+        (self.failures, self.retry_at, self.failure) = (0, None, None);
     }
 
     /// Ends the round. The interval counts from now, so missed rounds are skipped.
@@ -237,7 +239,7 @@ impl Rotation {
     }
 }
 
-impl Versioned {
+impl Secret {
     /// Rejects a write, activation or rollback while a round tests its version. The job's result
     /// would no longer say anything about the versions that tasks get.
     pub(in crate::state) fn refuse_during_round(&self) -> Result<(), Refusal> {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::id::NodeId;
-use crate::schedule::wanted_tasks;
-use crate::secret::{VersionLabel, VersionRef, Versioned};
+use crate::schedule::desired_tasks;
+use crate::secret::{Secret, VersionLabel, VersionRef};
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::HolderKind;
 use crate::service::{Follow, Grant, Progress, Service};
@@ -29,7 +29,7 @@ pub struct Recipient {
     /// The versions that it holds, starting with that of its main grant.
     pub held: Vec<u32>,
     /// The version that its main grant should deliver. A grant of `current` is the main one.
-    pub wanted: Option<u32>,
+    pub expected: Option<u32>,
     pub is_canary: bool,
     pub status: RecipientStatus,
 }
@@ -83,14 +83,14 @@ type Deliveries<'a> = Vec<(&'a Grant, HeldVersion)>;
 
 /// The versions of one object that a recipient holds, and those that it should hold.
 struct Comparison<'a> {
-    object: &'a Versioned,
+    object: &'a Secret,
     held: Vec<HeldVersion>,
-    wanted: Deliveries<'a>,
+    expected: Deliveries<'a>,
 }
 
 impl State {
     /// Returns the recipients of an object, by the name of their service or volume.
-    pub fn recipients(&self, object: &Versioned) -> BTreeMap<String, RecipientGroup> {
+    pub fn recipients(&self, object: &Secret) -> BTreeMap<String, RecipientGroup> {
         let mut groups = BTreeMap::new();
         let mut orders = CanaryOrders::default();
         let mut by_node = BTreeMap::new();
@@ -98,8 +98,9 @@ impl State {
             let service = self.services.get(id.object()).map(AsRef::as_ref);
             let name = self.holder_name(id);
             let granted = deliveries(service, object);
-            let long_running = service.filter(|service| !granted.is_empty() && !service.spec.is_job());
-            let mut missing = long_running.map_or(0, |service| wanted_tasks(self, service));
+            let long_running =
+                service.filter(|service| !granted.is_empty() && !service.spec.is_job());
+            let mut missing = long_running.map_or(0, |service| desired_tasks(self, service));
             let mut recipients = Vec::new();
             for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
                 missing = missing.saturating_sub(1);
@@ -120,7 +121,7 @@ impl State {
             let expected = service.and_then(|service| by_node.get(&(service.id, node))).cloned();
             let expected = expected.unwrap_or_else(|| deliveries(service, object));
             let versions = Comparison::new(object, &consumer.held, expected).of_loaded_files();
-            let is_lagging = versions.has_unwanted() || !self.is_ready(node);
+            let is_lagging = versions.has_unexpected() || !self.is_ready(node);
             let lag = is_lagging.then(|| RecipientStatus::Lagging(self.lag(node, usage, consumer)));
             let recipient = versions.recipient(consumer.kind, consumer.name.clone(), node, lag);
             groups.entry(usage.volume.clone()).or_default().recipients.push(recipient);
@@ -142,7 +143,8 @@ impl State {
     ) -> Deliveries<'a> {
         if self.gets_live_updates(task) {
             for (grant, expected) in &mut granted {
-                expected.version = self.tried_by(task, grant, orders).unwrap_or(expected.version);
+                expected.version =
+                    self.canary_version_for(task, grant, orders).unwrap_or(expected.version);
             }
         }
         granted
@@ -154,7 +156,7 @@ impl State {
         name: &str,
         versions: &Comparison<'_>,
     ) -> Option<Recipient> {
-        if versions.held.is_empty() && versions.wanted.is_empty() {
+        if versions.held.is_empty() && versions.expected.is_empty() {
             return None;
         }
         let service = self.services.get(task.service.object());
@@ -163,7 +165,7 @@ impl State {
             _ if !self.is_ready(task.node) => Some(RecipientStatus::Lagging(Lag::NodeDown)),
             None => Some(RecipientStatus::Stopping),
             Some(_) if task.status.state < TaskState::Running => Some(RecipientStatus::Starting),
-            Some(service) if versions.has_unwanted() || versions.lacks_wanted() => {
+            Some(service) if versions.has_unexpected() || versions.lacks_expected() => {
                 Some(self.running_lag(service, task, versions.object))
             }
             Some(_) => reported
@@ -181,7 +183,7 @@ impl State {
     }
 
     /// Explains why a running task on a ready node does not have the expected versions.
-    fn running_lag(&self, service: &Service, task: &Task, object: &Versioned) -> RecipientStatus {
+    fn running_lag(&self, service: &Service, task: &Task, object: &Secret) -> RecipientStatus {
         let is_live = self.gets_live_updates(task) && task.spec_index == service.spec_index;
         if is_live && task.seen >= object.meta.version_index {
             RecipientStatus::LoadFailed
@@ -189,7 +191,8 @@ impl State {
             RecipientStatus::Lagging(Lag::Delivering)
         } else if service.spec.is_job() {
             RecipientStatus::JobRunning
-        } else if service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused) {
+        } else if service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused)
+        {
             RecipientStatus::UpdatePaused
         } else {
             RecipientStatus::Lagging(Lag::AwaitsRestart)
@@ -198,29 +201,29 @@ impl State {
 }
 
 impl<'a> Comparison<'a> {
-    fn new(object: &'a Versioned, held: &[HeldVersion], expected: Deliveries<'a>) -> Self {
+    fn new(object: &'a Secret, held: &[HeldVersion], expected: Deliveries<'a>) -> Self {
         let held = held.iter().filter(|held| held.object == object.id).copied().collect();
-        Self { object, held, wanted: expected }
+        Self { object, held, expected }
     }
 
     /// Ignores the grants that a consumer does not use. A unit may load only some of the files.
     fn of_loaded_files(mut self) -> Self {
-        if !self.has_unwanted() {
-            self.wanted.retain(|(_, expected)| self.held.contains(expected));
+        if !self.has_unexpected() {
+            self.expected.retain(|(_, expected)| self.held.contains(expected));
         }
         self
     }
 
-    fn wants(&self, held: &HeldVersion) -> bool {
-        self.wanted.iter().any(|(_, expected)| expected == held)
+    fn expects(&self, held: &HeldVersion) -> bool {
+        self.expected.iter().any(|(_, expected)| expected == held)
     }
 
-    fn has_unwanted(&self) -> bool {
-        !self.held.iter().all(|held| self.wants(held))
+    fn has_unexpected(&self) -> bool {
+        !self.held.iter().all(|held| self.expects(held))
     }
 
-    fn lacks_wanted(&self) -> bool {
-        !self.wanted.iter().all(|(_, expected)| self.held.contains(expected))
+    fn lacks_expected(&self) -> bool {
+        !self.expected.iter().all(|(_, expected)| self.held.contains(expected))
     }
 
     fn recipient(
@@ -230,9 +233,9 @@ impl<'a> Comparison<'a> {
         node: NodeId,
         lag: Option<RecipientStatus>,
     ) -> Recipient {
-        let (grant, expected) = self.wanted.first().copied().unzip();
+        let (grant, expected) = self.expected.first().copied().unzip();
         let mut held = self.held.clone();
-        held.sort_by_key(|held| (Some(*held) != expected, held.is_standby, self.wants(held)));
+        held.sort_by_key(|held| (Some(*held) != expected, held.is_standby, self.expects(held)));
         let mut held: Vec<_> = held.iter().map(|held| held.version).collect();
         held.dedup();
         let expected = expected.map(|expected| expected.version);
@@ -240,11 +243,11 @@ impl<'a> Comparison<'a> {
         let exempt = grant.filter(|grant| !is_current(grant));
         let exempt = exempt.map(|grant| RecipientStatus::Exempt(grant.version.clone()));
         let status = lag.or(exempt).unwrap_or(RecipientStatus::Settled);
-        Recipient { kind, name, node, held, wanted: expected, is_canary, status }
+        Recipient { kind, name, node, held, expected, is_canary, status }
     }
 }
 
-fn deliveries<'a>(service: Option<&'a Service>, object: &Versioned) -> Deliveries<'a> {
+fn deliveries<'a>(service: Option<&'a Service>, object: &Secret) -> Deliveries<'a> {
     let grants = service.into_iter().flat_map(|service| &service.spec.task.grants);
     let mut deliveries: Deliveries<'a> = grants
         .filter(|grant| grant.object == object.id && grant.is_file())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::node::NodeStatus;
-use crate::secret::Versioned;
+use crate::secret::Secret;
 use crate::secret::canary::Failure;
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse};
@@ -13,7 +13,7 @@ use crate::state::State;
 
 /// Something that a round must wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::state) struct Obstacle {
+pub(in crate::state) struct Blocker {
     /// The service or volume, and a stable reason that says what to do.
     pub(in crate::state) cause: Failure,
     /// Whether it needs an operator. Other obstacles are reported only after a minute.
@@ -23,16 +23,16 @@ pub(in crate::state) struct Obstacle {
 /// A search for holders that do not have the expected version.
 struct HolderSearch<'a> {
     state: &'a State,
-    secret: &'a Versioned,
+    secret: &'a Secret,
     /// The expected version. Its `is_standby` selects the grants that the search covers.
-    wanted: HeldVersion,
+    expected: HeldVersion,
 }
 
 impl State {
     /// Returns `None` only if every version but the current one can be destroyed and disabled: no
     /// grant names one, and no task, container or unit holds or may hold one, except as `standby`.
     /// A lasting obstacle takes precedence. This runs in `apply`.
-    pub(in crate::state) fn dependent_on_older(&self, secret: &Versioned) -> Option<Obstacle> {
+    pub(in crate::state) fn dependent_on_older(&self, secret: &Secret) -> Option<Blocker> {
         // There has never been another version.
         if (secret.current(), secret.next) == (1, 2) {
             return None;
@@ -41,17 +41,18 @@ impl State {
         let canary = secret.canary_version().map(|version| {
             let reason =
                 format!("a canary is testing version {version}: wait for it, or roll it back");
-            obstacle("", reason, false)
+            new_blocker("", reason, false)
         });
         let expected = HeldVersion::new(secret.id, secret.current());
-        most_urgent(pins.chain(canary).chain(HolderSearch { state: self, secret, wanted: expected }.run()))
+        most_urgent(pins.chain(canary).chain(HolderSearch { state: self, secret, expected }.run()))
     }
 
     /// Returns `None` only if every task, container and unit that was granted `standby` has the
     /// pending version. Jobs do not count.
-    pub(in crate::state) fn lacking_pending(&self, secret: &Versioned) -> Option<Obstacle> {
-        let expected = HeldVersion { object: secret.id, version: secret.standby(), is_standby: true };
-        HolderSearch { state: self, secret, wanted: expected }.run()
+    pub(in crate::state) fn lacking_pending(&self, secret: &Secret) -> Option<Blocker> {
+        let expected =
+            HeldVersion { object: secret.id, version: secret.standby(), is_standby: true };
+        HolderSearch { state: self, secret, expected }.run()
     }
 
     /// Returns whether a task on a lost node must not be orphaned. It may still be running with a
@@ -69,7 +70,7 @@ impl State {
 }
 
 impl HolderSearch<'_> {
-    fn run(&self) -> Option<Obstacle> {
+    fn run(&self) -> Option<Blocker> {
         let state = self.state;
         let id = self.secret.id;
         let services = state.services_holding(id);
@@ -78,19 +79,21 @@ impl HolderSearch<'_> {
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
         let task_blockers = services.iter().filter_map(|service| self.among_tasks(*service));
-        most_urgent(task_blockers.chain(nodes.into_iter().filter_map(|node| self.among_volumes(node))))
+        most_urgent(
+            task_blockers.chain(nodes.into_iter().filter_map(|node| self.among_volumes(node))),
+        )
     }
 
     fn covers(&self, held: &HeldVersion) -> bool {
-        (held.object, held.is_standby) == (self.wanted.object, self.wanted.is_standby)
+        (held.object, held.is_standby) == (self.expected.object, self.expected.is_standby)
     }
 
     fn is_behind(&self, held: &[HeldVersion]) -> bool {
-        held.iter().any(|held| self.covers(held) && *held != self.wanted)
+        held.iter().any(|held| self.covers(held) && *held != self.expected)
     }
 
-    fn among_tasks(&self, id: ServiceId) -> Option<Obstacle> {
-        let Self { state, secret, wanted: expected } = self;
+    fn among_tasks(&self, id: ServiceId) -> Option<Blocker> {
+        let Self { state, secret, expected } = self;
         let service = state.services.get(id.object());
         if expected.is_standby && service.is_some_and(|service| service.spec.is_job()) {
             return None;
@@ -117,7 +120,7 @@ impl HolderSearch<'_> {
         Some(self.behind(&name, &format!("a task of {name}"), task.node, &advice))
     }
 
-    fn among_volumes(&self, node: NodeId) -> Option<Obstacle> {
+    fn among_volumes(&self, node: NodeId) -> Option<Blocker> {
         let report = self.state.volume_report(node)?;
         let consumer_blockers = report.volumes.iter().filter_map(|usage| {
             let outdated = usage.consumers.iter().filter(|consumer| self.is_behind(&consumer.held));
@@ -143,28 +146,28 @@ impl HolderSearch<'_> {
         most_urgent(consumer_blockers.chain(stale).chain(blind_spot))
     }
 
-    fn of_consumer(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Obstacle {
+    fn of_consumer(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Blocker {
         let is_stuck =
             needs_manual_restart(consumer) || self.state.restart_failure(volume).is_some();
         let action = if is_stuck { "restart it" } else { "wait for it" };
         let advice = format!("{action}, and see 'coffer volume ps {volume}'");
         let blocker =
             self.behind(volume, &format!("{} {}", consumer.kind, consumer.name), node, &advice);
-        Obstacle { is_lasting: blocker.is_lasting || is_stuck, ..blocker }
+        Blocker { is_lasting: blocker.is_lasting || is_stuck, ..blocker }
     }
 
     /// Describes a holder that is behind. `advice` applies unless its node is down.
-    fn behind(&self, service: &str, holder: &str, node: NodeId, advice: &str) -> Obstacle {
+    fn behind(&self, service: &str, holder: &str, node: NodeId, advice: &str) -> Blocker {
         let host = self.state.node_name(node);
         let is_down = self.is_down(node);
-        let problem = if self.wanted.is_standby {
+        let problem = if self.expected.is_standby {
             "may not have the new version as standby yet"
         } else {
             "may still use an old version"
         };
         let down_advice = format!("the node is down, so start it or run 'coffer node rm {host}'");
         let advice = if is_down { &down_advice } else { advice };
-        obstacle(service, format!("{holder} on {host} {problem}: {advice}"), is_down)
+        new_blocker(service, format!("{holder} on {host} {problem}: {advice}"), is_down)
     }
 
     fn is_down(&self, node: NodeId) -> bool {
@@ -173,11 +176,13 @@ impl HolderSearch<'_> {
 }
 
 /// Finds a grant of a version other than the current one, whether or not the service has tasks.
-fn pin(service: &Service, secret: &Versioned) -> Option<Obstacle> {
+fn pin(service: &Service, secret: &Secret) -> Option<Blocker> {
     let is_pin = |grant: &&Grant| {
         grant.object == secret.id
             && !grant.is_standby()
-            && secret.resolve(&grant.version).is_some_and(|version| version.number != secret.current())
+            && secret
+                .resolve(&grant.version)
+                .is_some_and(|version| version.number != secret.current())
     };
     let version = &service.spec.task.grants.iter().find(is_pin)?.version;
     let kind = if service.spec.is_volume() { "volume" } else { "service" };
@@ -185,18 +190,18 @@ fn pin(service: &Service, secret: &Versioned) -> Option<Obstacle> {
     let reason = format!(
         "{kind} {name} is pinned to @{version}: grant it the current version with 'coffer {kind} update {name}', or remove it"
     );
-    Some(obstacle(name, reason, true))
+    Some(new_blocker(name, reason, true))
 }
 
 fn needs_manual_restart(consumer: &Consumer) -> bool {
     consumer.kind == HolderKind::Unit && consumer.on_rotation != OnRotation::Restart
 }
 
-fn obstacle(service: &str, reason: String, is_lasting: bool) -> Obstacle {
-    Obstacle { cause: Failure { service: service.to_owned(), reason }, is_lasting }
+fn new_blocker(service: &str, reason: String, is_lasting: bool) -> Blocker {
+    Blocker { cause: Failure { service: service.to_owned(), reason }, is_lasting }
 }
 
 /// Returns the first persistent obstacle, or the first obstacle if none is persistent.
-fn most_urgent(blockers: impl Iterator<Item = Obstacle>) -> Option<Obstacle> {
+fn most_urgent(blockers: impl Iterator<Item = Blocker>) -> Option<Blocker> {
     blockers.min_by_key(|blocker| !blocker.is_lasting)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
 use crate::id::ObjectId;
 use crate::name::SecretName;
-use crate::secret::{Class, Versioned};
+use crate::secret::{Class, Secret};
 use crate::service::{Service, TaskSpec};
 use crate::state::command::{NewObject, ObjectKind, Outcome, Refusal};
 use crate::state::event::EventAction;
@@ -26,7 +26,7 @@ impl Rights {
         transfer: Transfer,
         reference: &str,
         target: &SecretName,
-    ) -> Result<&'a Arc<Versioned>, Refusal> {
+    ) -> Result<&'a Arc<Secret>, Refusal> {
         let source = self.find_secret(state, Class::Secret, reference)?;
         let needs = state.needs_to_transfer(transfer, source.id, target);
         needs.iter().try_for_each(|need| self.require(need))?;
@@ -60,7 +60,7 @@ impl State {
     fn require_transferable(
         &self,
         transfer: Transfer,
-        source: &Versioned,
+        source: &Secret,
         target: &SecretName,
     ) -> Result<(), Refusal> {
         let is_move = transfer == Transfer::Move;
@@ -89,7 +89,8 @@ impl State {
         let grants = specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == id);
         let copies = grants.count().saturating_add(1);
         let name_bytes = new.len().saturating_sub(old.len()).saturating_mul(copies);
-        let moved_bytes = if self.team_of(old) == self.team_of(new) { 0 } else { secret.memory_bytes() };
+        let moved_bytes =
+            if self.team_of(old) == self.team_of(new) { 0 } else { secret.memory_bytes() };
         moved_bytes.saturating_add(u64::try_from(name_bytes).unwrap_or(u64::MAX))
     }
 
@@ -99,7 +100,7 @@ impl State {
         id: ObjectId,
         name: SecretName,
     ) -> Result<Outcome, Refusal> {
-        let mut secret = Versioned::clone(self.secrets.get(id)?);
+        let mut secret = Secret::clone(self.secrets.get(id)?);
         self.require_transferable(Transfer::Move, &secret, &name)?;
         // A watcher may be allowed to see only one of the names. The removal also lets audit
         // queries find the secret by its old name.
@@ -122,7 +123,8 @@ impl State {
         let affected: Vec<_> = affected.map(|service| Service::clone(service)).collect();
         for mut service in affected {
             let previous = service.previous.as_mut().map(|spec| &mut Arc::make_mut(spec).task);
-            let specs = service.former.values_mut().chain([&mut service.spec.task]).chain(previous);
+            let specs =
+                service.earlier_specs.values_mut().chain([&mut service.spec.task]).chain(previous);
             for spec in specs.filter(|spec| has_grant(spec)) {
                 let grants = Arc::make_mut(spec).grants.iter_mut();
                 grants

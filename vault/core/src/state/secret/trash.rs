@@ -9,7 +9,7 @@ use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::name::Folded;
 use crate::secret::trash::{DeletedSecret, TRASH_BATCH_MAX, Trash, TrashChange, TrashStep};
-use crate::secret::{Class, Meta, Versioned};
+use crate::secret::{Class, Meta, Secret};
 use crate::state::command::growth::CapacityError;
 use crate::state::command::{Action, ObjectKind, Outcome, Refusal, SecretAction};
 use crate::state::event::EventAction;
@@ -29,8 +29,9 @@ impl Rights {
         reference: &str,
         limit: usize,
     ) -> Result<Vec<ObjectId>, Refusal> {
-        let is_visible =
-            |deleted: &&DeletedSecret| self.may(Verb::See, Kind::Secret, deleted.secret.name.as_str());
+        let is_visible = |deleted: &&DeletedSecret| {
+            self.may(Verb::See, Kind::Secret, deleted.secret.name.as_str())
+        };
         let by_id = ObjectId::parse(reference).ok().and_then(|id| state.trash.get(id));
         if let Some(deleted) = by_id.filter(is_visible) {
             return Ok(vec![deleted.secret.id]);
@@ -81,7 +82,7 @@ impl State {
     }
 
     /// Returns every object of a class that has sealed values, including deleted secrets.
-    pub fn with_deleted(&self, class: Class) -> impl Iterator<Item = &Versioned> {
+    pub fn with_deleted(&self, class: Class) -> impl Iterator<Item = &Secret> {
         let deleted = self.trash.oldest_first().take_while(move |_| class.is_secret());
         self.of_class(class).iter().map(AsRef::as_ref).chain(deleted.map(|deleted| &deleted.secret))
     }
@@ -98,14 +99,15 @@ impl State {
     /// Returns the next batch of deleted secrets that have expired.
     pub fn expired_secrets(&self, now: Timestamp) -> Vec<ObjectId> {
         let now = self.trusted_time(now);
-        let expired = self.trash.oldest_first().take_while(|deleted| self.expiry_of(deleted) <= now);
+        let expired =
+            self.trash.oldest_first().take_while(|deleted| self.expiry_of(deleted) <= now);
         expired.take(TRASH_BATCH_MAX).map(|deleted| deleted.secret.id).collect()
     }
 
     /// Selects the deleted secrets to purge so that a rejected write to `name` fits: the oldest of
     /// the same team. Names that belong to no team count as one team. Nothing is selected if
     /// purging all of them would not be enough.
-    pub fn plan_room(&self, name: &str, error: CapacityError) -> Vec<ObjectId> {
+    pub fn plan_purge(&self, name: &str, error: CapacityError) -> Vec<ObjectId> {
         let (used, limit) = match error {
             CapacityError::Memory { used, budget } => (used, budget),
             CapacityError::MemoryShare { used, share } => (used, share),
@@ -164,11 +166,11 @@ impl State {
     }
 
     /// Keeps a secret that is being removed. A running canary is aborted.
-    pub(in crate::state) fn keep_deleted(&mut self, stamp: &Stamp, secret: &Versioned) {
+    pub(in crate::state) fn keep_deleted(&mut self, stamp: &Stamp, secret: &Secret) {
         if self.deleted_kept_secs() > 0 {
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
             let driver = self.drivers.get(&secret.id).cloned();
-            let secret = Versioned { meta, canary: 0, ..secret.clone() };
+            let secret = Secret { meta, canary: 0, ..secret.clone() };
             self.trash.insert(DeletedSecret { secret, driver });
         }
     }
@@ -208,7 +210,7 @@ impl State {
             }
         };
         for deleted in ids.into_iter().filter_map(|id| self.trash.remove(id)) {
-            let Versioned { id, name, .. } = &deleted.secret;
+            let Secret { id, name, .. } = &deleted.secret;
             stamp.event(ObjectKind::Secret, EventAction::Remove, *id, name.shared());
         }
         Ok(Outcome::Done)
@@ -233,7 +235,7 @@ impl State {
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
             stamp.event(kind, EventAction::Create, secret.id, secret.name.shared());
             self.drivers.extend(driver.map(|driver| (secret.id, driver)));
-            let mut secret = Versioned { meta, ..secret };
+            let mut secret = Secret { meta, ..secret };
             secret.pause_rotation(stamp.index);
             self.secrets.insert(secret);
         }

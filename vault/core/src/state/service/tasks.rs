@@ -11,7 +11,7 @@ use crate::state::Holder;
 /// All tasks, indexed by ID, service and node.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
-    all: OrdMap<TaskId, Arc<Task>>,
+    by_id: OrdMap<TaskId, Arc<Task>>,
     /// The tasks, ordered by service and slot. Invariant: this index and `by_node` each have one
     /// entry per task.
     by_service: OrdSet<(ServiceId, u64, TaskId)>,
@@ -23,44 +23,46 @@ pub struct Tasks {
 
 impl Tasks {
     pub fn get(&self, id: TaskId) -> Option<&Arc<Task>> {
-        self.all.get(&id)
+        self.by_id.get(&id)
     }
 
     /// Returns all tasks, ordered by ID.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.all.values()
+        self.by_id.values()
     }
 
     /// Returns a service's tasks.
     pub fn of_service(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let first = (service, 0, TaskId::from(ObjectId::LEAST));
+        let first = (service, 0, TaskId::from(ObjectId::MIN));
         let ids = self.by_service.range(first..).take_while(move |(id, ..)| *id == service);
-        ids.filter_map(|(.., task)| self.all.get(task))
+        ids.filter_map(|(.., task)| self.by_id.get(task))
     }
 
     /// Returns the tasks in one slot of a service.
     pub fn of_slot(&self, service: ServiceId, slot: u64) -> impl Iterator<Item = &Arc<Task>> {
-        let first = (service, slot, TaskId::from(ObjectId::LEAST));
-        let is_in_slot = move |(task_service, task_slot, _): &&(ServiceId, u64, TaskId)| (*task_service, *task_slot) == (service, slot);
+        let first = (service, slot, TaskId::from(ObjectId::MIN));
+        let is_in_slot = move |(task_service, task_slot, _): &&(ServiceId, u64, TaskId)| {
+            (*task_service, *task_slot) == (service, slot)
+        };
         let ids = self.by_service.range(first..).take_while(is_in_slot);
-        ids.filter_map(|(.., task)| self.all.get(task))
+        ids.filter_map(|(.., task)| self.by_id.get(task))
     }
 
     /// Returns the tasks on a node.
     pub fn on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
-        let first = (node, TaskId::from(ObjectId::LEAST));
+        let first = (node, TaskId::from(ObjectId::MIN));
         let ids = self.by_node.range(first..).take_while(move |(id, _)| *id == node);
-        ids.filter_map(|(_, task)| self.all.get(task))
+        ids.filter_map(|(_, task)| self.by_id.get(task))
     }
 
     /// Returns the number of tasks.
     pub fn len(&self) -> usize {
-        self.all.len()
+        self.by_id.len()
     }
 
     /// Returns whether there are no tasks.
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.by_id.is_empty()
     }
 
     /// Inserts a task, replacing any with the same ID. A task's service, slot and node never
@@ -69,7 +71,7 @@ impl Tasks {
         self.by_service.insert((task.service, task.slot, task.id));
         self.by_node.insert((task.node, task.id));
         let task = Arc::new(task);
-        let before = self.all.insert(task.id, Arc::clone(&task));
+        let before = self.by_id.insert(task.id, Arc::clone(&task));
         if before.as_ref().map(|before| &before.held) == Some(&task.held) {
             return;
         }
@@ -99,7 +101,7 @@ impl Tasks {
     /// Returns how many tasks of each service hold each version of an object, ordered by version
     /// and then by service.
     pub(in crate::state) fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
-        let first = (object, 0, ServiceId::from(ObjectId::LEAST));
+        let first = (object, 0, ServiceId::from(ObjectId::MIN));
         let held = self.held.range(first..).take_while(move |((id, ..), _)| *id == object);
         held.map(|((_, version, service), tasks)| Holder {
             version: *version,
@@ -109,7 +111,7 @@ impl Tasks {
     }
 
     pub(in crate::state) fn remove(&mut self, id: TaskId) {
-        if let Some(task) = self.all.remove(&id) {
+        if let Some(task) = self.by_id.remove(&id) {
             self.release_held(&task);
             self.by_service.remove(&(task.service, task.slot, id));
             self.by_node.remove(&(task.node, id));

@@ -40,7 +40,7 @@ impl VolumeReports {
         &self,
         object: ObjectId,
     ) -> impl Iterator<Item = (NodeId, &VolumeReport)> {
-        let entries = self.holding.range((object, NodeId::from(ObjectId::LEAST))..);
+        let entries = self.holding.range((object, NodeId::from(ObjectId::MIN))..);
         let entries = entries.take_while(move |(id, _)| *id == object);
         entries.filter_map(|(_, node)| Some((*node, self.by_node.get(node)?.as_ref())))
     }
@@ -65,7 +65,9 @@ impl State {
     /// Returns the volumes whose containers and systemd units the node may restart now.
     pub fn restart_turns(&self, node: NodeId) -> Vec<String> {
         let uses = self.volume_report(node).into_iter().flat_map(|report| &report.volumes);
-        uses.filter(|usage| usage.restart == Restart::Granted).map(|usage| usage.volume.clone()).collect()
+        uses.filter(|usage| usage.restart == Restart::Granted)
+            .map(|usage| usage.volume.clone())
+            .collect()
     }
 
     /// Returns the report as it would be stored, or `None` if it changes nothing.
@@ -159,7 +161,10 @@ impl State {
         }
         let volume = service.spec.name.to_string();
         let first_consumer = |(node, usage): (NodeId, &VolumeUse)| {
-            usage.consumers.first().map(|consumer| (node, format!("{} {}", consumer.kind, consumer.name)))
+            usage
+                .consumers
+                .first()
+                .map(|consumer| (node, format!("{} {}", consumer.kind, consumer.name)))
         };
         if let Some((node, consumer)) = self.volume_uses(&volume).find_map(first_consumer) {
             return Err(VolumeInUse::By {
@@ -169,9 +174,11 @@ impl State {
             });
         }
         let blind_spot = self.nodes_running(service).into_iter().find_map(|node| {
-            let reason = self.volume_report(node)?.blind_spot_for(|usage| usage.volume == volume)?;
+            let reason =
+                self.volume_report(node)?.blind_spot_for(|usage| usage.volume == volume)?;
             Some((self.node_name(node), reason.to_owned()))
         });
-        blind_spot.map_or(Ok(()), |(node, reason)| Err(VolumeInUse::Unknown { volume, node, reason }))
+        blind_spot
+            .map_or(Ok(()), |(node, reason)| Err(VolumeInUse::Unknown { volume, node, reason }))
     }
 }

@@ -12,7 +12,7 @@ fn moment(ns: u64) -> Timestamp {
 
 /// Returns a state in which each service's first task is a canary for version 2. The canary starts
 /// at nanosecond 100.
-pub(super) fn trying() -> State {
+pub(super) fn with_canary() -> State {
     let mut state = with_tasks();
     let version = NewVersion { activate: false, canary: 1, ..new_version(5, 2) };
     assert_eq!(
@@ -62,7 +62,7 @@ pub(super) fn end(state: &mut State) -> CanaryResult {
 
 #[test]
 fn healthy_canary_rolls_out_to_all_tasks() {
-    let mut state = trying();
+    let mut state = with_canary();
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(1)), (32, Some(2))]);
     let destroy = DestroyVersion { id: id(5), number: 2, is_forced: true };
     let refused =
@@ -89,12 +89,12 @@ fn healthy_canary_rolls_out_to_all_tasks() {
 
 #[test]
 fn failed_canary_rolls_back_and_keeps_held_version() {
-    let mut state = trying();
+    let mut state = with_canary();
     report(&mut state, 30, TaskState::Running, 2);
     report(&mut state, 32, TaskState::Failed, 2);
     let CanaryResult::Failed(failure) = end(&mut state) else { panic!("the canary did not fail") };
     assert!(failure.reason.starts_with("task api.1 on "), "{failure:?}");
-    assert_eq!(state.delivery_troubles(moment(110)).failed_canaries.len(), 1);
+    assert_eq!(state.delivery_problems(moment(110)).failed_canaries.len(), 1);
     assert_eq!(versions(&state)[..2], [(30, Some(1)), (31, Some(1))]);
     let secret = state.secrets().get(id(5)).unwrap();
     assert_eq!((secret.current(), secret.pending().unwrap().number, secret.canary), (1, 2, 0));
@@ -107,12 +107,12 @@ fn failed_canary_rolls_back_and_keeps_held_version() {
     report(&mut state, 30, TaskState::Running, 1);
     report(&mut state, 31, TaskState::Running, 1);
     assert_eq!(state.run(30, destroy()), Outcome::Done);
-    assert_eq!(state.delivery_troubles(moment(110)).failed_canaries, []);
+    assert_eq!(state.delivery_problems(moment(110)).failed_canaries, []);
 }
 
 /// Returns a state in which version 2 is current, version 1 is previous, and a canary is testing
 /// version 3.
-fn trying_a_third() -> State {
+fn with_third_version_canary() -> State {
     let mut state = with_tasks();
     state.run(5, at(90, rotate(vec![new_version(5, 2)])));
     let version = NewVersion { activate: false, canary: 1, ..new_version(5, 3) };
@@ -122,7 +122,7 @@ fn trying_a_third() -> State {
 
 #[test]
 fn a_rollback_during_a_canary_aborts_it() {
-    let mut state = trying_a_third();
+    let mut state = with_third_version_canary();
     let aborted = RolledBack { id: id(5), from: 3, to: 2, was_canary: true };
     assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![aborted]));
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(2)), (32, Some(2))]);
@@ -134,7 +134,7 @@ fn a_rollback_during_a_canary_aborts_it() {
 
 #[test]
 fn a_rollback_after_a_failed_canary_is_refused() {
-    let mut state = trying_a_third();
+    let mut state = with_third_version_canary();
     report(&mut state, 32, TaskState::Failed, 3);
     end(&mut state);
     let Outcome::Refused(refusal) = rollback(&mut state) else {

@@ -5,7 +5,7 @@ use coffer_pki::url::HttpsUrl;
 
 use super::nodes::{admit_by, change, demote, managers, node_id};
 use super::*;
-use crate::cluster::root::{Begin, RootRefusal, RotationStep};
+use crate::cluster::root::{BeginRotation, RootRefusal, RotationStep};
 use crate::state::command::{ClusterAction, Issued, NodeAction};
 
 const PHASES: [Phase; 4] = [Phase::Prepared, Phase::Trusting, Phase::Reissuing, Phase::Retiring];
@@ -33,11 +33,11 @@ impl Drill {
     }
 
     fn begin(&mut self) {
-        let begin = Begin {
+        let begin = BeginRotation {
             id: 1,
             to: Generation(2),
             mode: RotationMode::Careful,
-            options: Options { grace_secs: 30, is_for_all: false },
+            options: Options { grace_secs: 30, waits_for_all: false },
             certificate: "new".into(),
             key: Some(sealed()),
             link: "link".into(),
@@ -64,7 +64,7 @@ impl Drill {
             if let Some(ack) = instructions.ack {
                 self.act(Action::Cluster(ClusterAction::Root(RotationStep::Acknowledge(id, ack))));
             }
-            if instructions.is_to_renew {
+            if instructions.should_renew {
                 let issued = Issued {
                     pin: KeyPin([n; 32]),
                     certificate: "renewed".into(),
@@ -114,7 +114,7 @@ impl Drill {
         for node in self.state.nodes() {
             let instructions = self.state.trust_update_for(node.id).unwrap();
             assert_eq!((node.trust.issuer, instructions.bundle.as_str()), (Generation(2), "new"));
-            assert!(!instructions.is_to_renew, "{:?}", node.id);
+            assert!(!instructions.should_renew, "{:?}", node.id);
         }
     }
 }
@@ -168,11 +168,11 @@ fn external_ca_works_with_or_without_local_root_key() {
     assert_eq!(refused, Outcome::Refused(RootRefusal::Running.into()));
     drill.finish();
 
-    let change = Begin {
+    let change = BeginRotation {
         id: 2,
         to: Generation(3),
         mode: RotationMode::Compromised,
-        options: Options { grace_secs: 30, is_for_all: false },
+        options: Options { grace_secs: 30, waits_for_all: false },
         certificate: "outside".into(),
         key: None,
         link: String::new(),
@@ -193,7 +193,7 @@ fn external_ca_works_with_or_without_local_root_key() {
     let cluster = Arc::clone(drill.state.cluster().unwrap());
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("outside", &None));
     assert!(
-        cluster.own().all(|(_, location, _)| location.kind != Kind::RootKey),
+        cluster.sealed_values().all(|(_, location, _)| location.kind != Kind::RootKey),
         "there is no root key to seal"
     );
     let refused = drill.act(sign_by(Vec::new()));

@@ -73,7 +73,8 @@ fn version_label_limit_is_exact() {
         let version = NewVersion { label, ..new_version(5, number) };
         outcomes.push(state.run(10 + u64::from(count), at(30, rotate(vec![version]))));
     }
-    let rotations = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Rotated(_))).count();
+    let rotations =
+        outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Rotated(_))).count();
     assert_eq!(rotations, VERSION_LABELS_MAX - 2);
     assert_eq!(tags(&state, 5).len(), VERSION_LABELS_MAX);
     let object = state.secrets().get(id(5)).unwrap();
@@ -89,7 +90,7 @@ fn reseal_under_the_same_key_is_ignored() {
     for location in [version, SealedAt::Root(coffer_pki::rotation::Generation(1))] {
         state.run(
             9,
-            at(40, Action::Keys(KeysAction::Reseal(vec![Resealed { what: location, sealed: other() }]))),
+            at(40, Action::Keys(KeysAction::Reseal(vec![Resealed { location, sealed: other() }]))),
         );
     }
     let stored = &state.secrets().get(id(5)).unwrap().versions[0].sealed;
@@ -101,7 +102,8 @@ fn reseal_under_the_same_key_is_ignored() {
 fn task_creation_requires_new_id_valid_node_and_slot() {
     let mut state = with_task();
     let unknown_node = NodeId::from_entropy(entropy(3));
-    let invalid = [create_task(2, 0, node()), create_task(3, 3, node()), create_task(4, 1, unknown_node)];
+    let invalid =
+        [create_task(2, 0, node()), create_task(3, 3, node()), create_task(4, 1, unknown_node)];
     for change in invalid {
         state.run(4, at(40, Action::Service(ServiceAction::ChangeTasks(vec![change]))));
         assert_eq!((state.tasks().len(), state.workload_index()), (1, 3));
@@ -232,7 +234,7 @@ fn with_all() -> State {
     let returning = None;
     let token = NewToken { id, role: Role::Worker, digest, ttl_secs, uses_max, returning };
     state.run(7, at(70, Action::Cluster(ClusterAction::CreateToken(token))));
-    state.wanted_epoch = Epoch(3);
+    state.requested_epoch = Epoch(3);
     state.removed.insert(NodeId::from_entropy(entropy(6)), 9);
     state.issued.insert_revoked(vec![1], Revoked { at_secs: 8, expiry_secs: 9 });
     state
@@ -244,17 +246,23 @@ fn restored_state_equals_the_original() {
     let mut builder = StateBuilder::default();
     builder.clock(state.index(), state.clock(), state.epoch());
     builder.catalog_index(state.catalog_index());
-    builder.epochs(state.wanted_epoch(), state.oldest_epoch());
+    builder.epochs(state.requested_epoch(), state.oldest_epoch());
     builder.pending_actions(state.key_in_use().1, state.pending_actions());
     *builder.policy() = state.policy().clone();
     state.removed_nodes().for_each(|(id, expiry_secs)| builder.removed_node(id, expiry_secs));
     state.tokens().iter().for_each(|token| builder.token(Token::clone(token)));
-    state.issued().revoked().for_each(|(serial, revoked)| builder.revoked(serial.to_vec(), revoked));
+    state
+        .issued()
+        .revoked()
+        .for_each(|(serial, revoked)| builder.revoked(serial.to_vec(), revoked));
     builder.cluster(Cluster::clone(state.cluster().unwrap()));
     state.nodes().for_each(|node| builder.node(Node::clone(node)));
     state.issued().kept().for_each(|record| builder.issued(record.as_ref().clone()));
     for class in [Class::Secret, Class::Config] {
-        state.of_class(class).iter().for_each(|object| builder.versioned(class, object.as_ref().clone()));
+        state
+            .of_class(class)
+            .iter()
+            .for_each(|object| builder.versioned(class, object.as_ref().clone()));
     }
     state.services().iter().for_each(|service| builder.service(Service::clone(service)));
     state.tasks().iter().for_each(|task| builder.task(Task::clone(task)));

@@ -1,7 +1,7 @@
 //! Tests for expiry dates and maximum ages.
 
 use super::*;
-use crate::health::{Facts, warnings};
+use crate::health::{HealthFacts, warnings};
 use crate::state::filter::{FilterError, Filters};
 
 const DAY_SECS: u32 = 86_400;
@@ -42,7 +42,7 @@ fn with_expiry(expiry: ExpiryChange) -> State {
 
 /// Returns every expiry time in the index.
 fn indexed(state: &State) -> Vec<Timestamp> {
-    state.expiry_troubles(day(9_999)).expired.iter().map(|secret| secret.expires_at).collect()
+    state.expiry_problems(day(9_999)).expired.iter().map(|secret| secret.expires_at).collect()
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn warning_starts_ahead_of_the_earlier_deadline() {
     ] {
         let state = with_expiry(change);
         let counts = [warning_day - 1, warning_day, expiry_day - 1, expiry_day].map(|today| {
-            let problems = state.expiry_troubles(day(today));
+            let problems = state.expiry_problems(day(today));
             (problems.expiring.len(), problems.expired.len())
         });
         assert_eq!(counts, [(0, 0), (1, 0), (1, 0), (0, 1)], "{change}");
@@ -100,10 +100,10 @@ fn dates_are_dropped_with_their_versions() {
 #[test]
 fn expiry_counts_against_the_memory_budget() {
     let mut state = with_expiry(ExpiryChange::default());
-    let before = state.whole_memory_bytes();
+    let before = state.total_memory_bytes();
     let growth = state.growth(&update(dated(200))).memory_bytes;
     run(&mut state, 101, update(dated(200)));
-    assert!((before + 1..=before + growth).contains(&state.whole_memory_bytes()));
+    assert!((before + 1..=before + growth).contains(&state.total_memory_bytes()));
     assert_eq!(state.growth(&update(dated(0))).memory_bytes, 0);
 }
 
@@ -138,9 +138,10 @@ fn warning_names_the_ten_closest_secrets() {
     for n in 20..32 {
         run(&mut state, 1, create(n, dated(n.into())));
     }
-    let warnings = warnings(&Facts { expiry: state.expiry_troubles(day(99)), ..Facts::default() });
+    let warnings =
+        warnings(&HealthFacts { expiry: state.expiry_problems(day(99)), ..HealthFacts::default() });
     let start = "these secrets have expired: s31 on 1970-02-01, ";
     let text = &warnings.iter().find(|warning| warning.text.starts_with(start)).unwrap().text;
     assert!(text.ends_with("s22 on 1970-01-23 and 2 more"), "{text}");
-    assert_eq!(&*state.expiry_troubles(day(19)).expiring[0].name, "s20");
+    assert_eq!(&*state.expiry_problems(day(19)).expiring[0].name, "s20");
 }

@@ -61,8 +61,9 @@ pub(super) fn with_tasks() -> State {
 /// Returns each holder's version, service name and task count.
 fn holders(state: &State) -> Vec<(u32, String, u64)> {
     let holders = state.holders(id(5));
-    let mut holders: Vec<_> =
-        holders.map(|holder| (holder.version, state.holder_name(holder.service), holder.tasks)).collect();
+    let mut holders: Vec<_> = holders
+        .map(|holder| (holder.version, state.holder_name(holder.service), holder.tasks))
+        .collect();
     holders.sort();
     holders
 }
@@ -230,7 +231,8 @@ fn report_that_changes_nothing_is_filtered_out() {
         "held versions reported by an engine are ignored"
     );
     state.run(6, at(30, rotate(vec![new_version(5, 2)])));
-    let is_forwarded = |state: &State| filter_report(state, 6, TaskState::Running, Some(vec![granted])).is_some();
+    let is_forwarded =
+        |state: &State| filter_report(state, 6, TaskState::Running, Some(vec![granted])).is_some();
     assert!(is_forwarded(&state), "the node has seen the change but still holds the old version");
     state.run(7, at(30, report_at(6, 30, TaskState::Running, Some(vec![granted]))));
     assert!(!is_forwarded(&state));
@@ -336,7 +338,11 @@ fn versions_kept_for_an_unresponsive_node_are_capped() {
         state.run(u64::from(number) + 4, at(30, rotate(vec![new_version(5, number)])));
     }
     let remaining = numbers(&state, 5);
-    assert_eq!((remaining.len(), remaining[0], remaining[1]), (100, 1, 52), "the reported version is kept");
+    assert_eq!(
+        (remaining.len(), remaining[0], remaining[1]),
+        (100, 1, 52),
+        "the reported version is kept"
+    );
 }
 
 #[test]
@@ -346,7 +352,8 @@ fn only_labels_that_tasks_follow_protect_a_version() {
     let label = |number| NewVersion { label: Some(blue.clone()), ..new_version(5, number) };
     state.run(3, at(30, rotate(vec![label(2)])));
     let grant_of = |version| Grant { version, ..grant(id(5), "a", "x") };
-    let grants = [(20, grant_of(VersionRef::Label(blue.clone()))), (21, grant_of(VersionRef::Number(1)))];
+    let grants =
+        [(20, grant_of(VersionRef::Label(blue.clone()))), (21, grant_of(VersionRef::Number(1)))];
     for (n, grant) in grants {
         let name = ["blue", "pinned"][usize::from(n - 20)];
         let spec = granting(name, vec![grant]);

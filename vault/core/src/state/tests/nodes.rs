@@ -21,7 +21,9 @@ pub(super) fn node_id(n: u8) -> NodeId {
 }
 
 pub(super) fn node(n: u8, role: Role) -> Node {
-    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else {
+        unreachable!()
+    };
     Node {
         id: node_id(n),
         hostname: format!("host-{n}"),
@@ -300,7 +302,10 @@ fn manager_description_is_recorded() {
         machine: None,
     };
     assert!(!description.is_recorded_in(state.node(node_id(3)).unwrap()));
-    state.run(60, at(30, Action::Node(NodeAction::DescribeManager(node_id(3), description.clone()))));
+    state.run(
+        60,
+        at(30, Action::Node(NodeAction::DescribeManager(node_id(3), description.clone()))),
+    );
     let node = state.node(node_id(3)).unwrap();
     assert!(description.is_recorded_in(node));
     for other in [
@@ -317,7 +322,10 @@ fn manager_description_is_recorded() {
     // Automatic updates must not conflict with an operator's update.
     let index = node.meta.version_index;
     let description = ManagerDescription { machine: Some(machine), ..description };
-    state.run(61, at(31, Action::Node(NodeAction::DescribeManager(node_id(3), description.clone()))));
+    state.run(
+        61,
+        at(31, Action::Node(NodeAction::DescribeManager(node_id(3), description.clone()))),
+    );
     let node = state.node(node_id(3)).unwrap();
     assert!(description.is_recorded_in(node) && node.machine.runs_images);
     assert_eq!(node.meta.version_index, index);
@@ -358,14 +366,14 @@ fn key_rotations_never_overlap_and_drop_unused_epochs() {
     for index in [5, 6] {
         state.run(index, at(20, Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))));
     }
-    assert_eq!(state.wanted_epoch(), Epoch(2), "two requests start one rotation");
+    assert_eq!(state.requested_epoch(), Epoch(2), "two requests start one rotation");
     state.run(7, at(21, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     state.run(8, at(22, Action::Keys(KeysAction::WantEpochAfter(Epoch(2)))));
-    assert_eq!(state.wanted_epoch(), Epoch(2), "one at a time");
+    assert_eq!(state.requested_epoch(), Epoch(2), "one at a time");
     state.run(9, at(23, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(1), "the tokens are still under the old key");
-    let reseal = |location| Resealed { what: location, sealed: Sealed { epoch: Epoch(2), ..sealed() } };
-    let resealed = own_values(&state).into_iter().map(reseal).collect();
+    let reseal = |location| Resealed { location, sealed: Sealed { epoch: Epoch(2), ..sealed() } };
+    let resealed = cluster_sealed_values(&state).into_iter().map(reseal).collect();
     state.run(10, at(24, Action::Keys(KeysAction::Reseal(resealed))));
     state.run(11, at(25, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(2));
@@ -389,7 +397,7 @@ fn force_new_cluster_demotes_and_fences_other_managers() {
 fn single_node_restore_marks_other_nodes_as_removed() {
     let before = managers(3);
     let index = before.index();
-    let restored = before.alone(Node { raft_id: Some(99), ..node(9, Role::Manager) });
+    let restored = before.into_single_node(Node { raft_id: Some(99), ..node(9, Role::Manager) });
     assert_eq!(restored.nodes().map(|node| node.id).collect::<Vec<_>>(), [node_id(9)]);
     assert_eq!(restored.node(node_id(9)).unwrap().raft_id, Some(99));
     assert_eq!(restored.node(node_id(9)).unwrap().meta.version_index, index);
@@ -467,7 +475,7 @@ fn recovery_schedules_key_and_token_rotation() {
     let mut state = managers(3);
     state.run(60, at(30, Action::Cluster(ClusterAction::ForceNewCluster(node_id(3)))));
     assert_eq!(state.pending_actions().key_after_loss, Some(60));
-    let restored = managers(3).alone(node(9, Role::Manager));
+    let restored = managers(3).into_single_node(node(9, Role::Manager));
     assert_eq!(restored.pending_actions().manager_token, Some(50));
     assert_eq!(restored.pending_actions().key_after_loss, Some(50));
 }

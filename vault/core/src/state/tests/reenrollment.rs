@@ -81,7 +81,7 @@ fn reenrollment_records_the_workers_new_credentials() {
         certificate_expiry_secs: 200,
         token: Some(TokenId::from_entropy(entropy(77))),
         engine: Some(Engine { request: vec![1] }),
-        trust: NodeTrust { asked_secs: Some(7), ..NodeTrust::default() },
+        trust: NodeTrust { renewal_requested_secs: Some(7), ..NodeTrust::default() },
         ..node(8, Role::Worker)
     };
     state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(returning.clone())))));
@@ -90,12 +90,15 @@ fn reenrollment_records_the_workers_new_credentials() {
     let meta = stored.meta;
     let hostname = "host-3".to_owned();
     let confirmed = Some(crate::node::ConfirmedAttributes::default());
-    assert_eq!(stored, Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..returning });
+    assert_eq!(
+        stored,
+        Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..returning }
+    );
 }
 
 const DAY: u64 = 86_400;
 
-fn late(day: u64) -> Timestamp {
+fn on_day(day: u64) -> Timestamp {
     Timestamp::from_nanos(day * DAY * 1_000_000_000)
 }
 
@@ -121,12 +124,12 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     let run = |state: &mut State, index, at, action| {
         state.run(index, Command { at, era: 0, ..super::at(0, action) })
     };
-    run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
+    run(&mut state, 8, on_day(399), renew(3, 30, Role::Worker));
     assert_eq!(resumed_at(&state), 0, "an expired worker does not imply cluster downtime");
-    run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
+    run(&mut state, 9, on_day(400), renew(4, 40, Role::Manager));
     assert_eq!(resumed_at(&state), resume_secs);
     // Later renewals must not be mistaken for a second cluster outage.
-    run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
+    run(&mut state, 10, on_day(401), renew(4, 41, Role::Manager));
     assert_eq!(resumed_at(&state), resume_secs);
     // An operator re-enrolled this manager, which shows that the other managers were running all
     // along.
@@ -134,6 +137,6 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     let second = Node { certificate_expiry_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
     state.run(8, at(21, Action::Node(NodeAction::Reenroll(node_id(4), 401 * DAY))));
-    state.run(9, Command { at: late(400), era: 0, ..at(0, renew(4, 40, Role::Manager)) });
+    state.run(9, Command { at: on_day(400), era: 0, ..at(0, renew(4, 40, Role::Manager)) });
     assert_eq!(resumed_at(&state), 0);
 }

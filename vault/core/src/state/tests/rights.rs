@@ -35,7 +35,7 @@ fn token(role: Role) -> Action {
     }))
 }
 
-fn place(state: &State, is_rootless: bool) -> ManagerDescription {
+fn manager_description(state: &State, is_rootless: bool) -> ManagerDescription {
     let node = state.node(node_id(2)).unwrap();
     let machine = Machine { os: "linux".into(), is_rootless, ..Machine::default() };
     ManagerDescription {
@@ -139,8 +139,9 @@ fn root_only_actions_are_denied_to_operators_on_apply() {
 #[test]
 fn rootless_owner_is_root_only_in_rootless_clusters() {
     let describe_as = |state: &mut State, index, n, is_rootless| {
-        let description = place(state, is_rootless);
-        state.run(index, at(30, Action::Node(NodeAction::DescribeManager(node_id(n), description))));
+        let description = manager_description(state, is_rootless);
+        state
+            .run(index, at(30, Action::Node(NodeAction::DescribeManager(node_id(n), description))));
     };
     let mut state = managers(2);
     let is_root = |state: &State| state.is_root(Some(Caller::Owner));

@@ -8,7 +8,7 @@ use ring::rand::SystemRandom;
 
 use super::nodes::{admit, managers, node_id};
 use super::*;
-use crate::cluster::root::{Begin, RootRefusal, Roots, RotationStep, TrustInstructions};
+use crate::cluster::root::{BeginRotation, RootRefusal, Roots, RotationStep, TrustInstructions};
 use crate::state::command::{ClusterAction, Issued, KeysAction, NodeAction};
 
 const OLD: Generation = Generation(1);
@@ -23,12 +23,12 @@ fn finish(id: u64, phase: Phase) -> RotationStep {
     RotationStep::Finish(id, phase, Some(Box::new([key(5), key(6)])))
 }
 
-fn begin(id: u64, to: u32) -> Begin {
-    Begin {
+fn begin(id: u64, to: u32) -> BeginRotation {
+    BeginRotation {
         id,
         to: Generation(to),
         mode: RotationMode::Careful,
-        options: Options { grace_secs: 30, is_for_all: false },
+        options: Options { grace_secs: 30, waits_for_all: false },
         certificate: "new".into(),
         key: Some(key(9)),
         link: "link".into(),
@@ -38,7 +38,7 @@ fn begin(id: u64, to: u32) -> Begin {
     }
 }
 
-fn begun(id: u64, to: u32) -> RotationStep {
+fn begin_step(id: u64, to: u32) -> RotationStep {
     RotationStep::Begin(Box::new(begin(id, to)))
 }
 
@@ -55,7 +55,7 @@ fn refused(refusal: RootRefusal) -> Outcome {
 fn rotating(phase: Phase) -> State {
     let mut state = managers(2);
     state.run(59, at(59, admit(5, Role::Worker)));
-    assert_eq!(take(&mut state, 60, begun(1, 2)), Outcome::Done);
+    assert_eq!(take(&mut state, 60, begin_step(1, 2)), Outcome::Done);
     for next in [Phase::Trusting, Phase::Reissuing, Phase::Retiring] {
         if next <= phase {
             assert_eq!(take(&mut state, 61, RotationStep::Enter(1, next)), Outcome::Done);
@@ -71,10 +71,10 @@ fn out_of_order_rotation_step_changes_nothing() {
     let mut state = managers(2);
     for (secs, (step, refusal)) in (60..).zip([
         (RotationStep::Enter(1, Trusting), Some(NoRotation)),
-        (begun(2, 2), Some(OutOfStep)),
-        (begun(1, 3), Some(OutOfStep)),
-        (begun(1, 2), None),
-        (begun(2, 3), Some(Running)),
+        (begin_step(2, 2), Some(OutOfStep)),
+        (begin_step(1, 3), Some(OutOfStep)),
+        (begin_step(1, 2), None),
+        (begin_step(2, 3), Some(Running)),
         (RotationStep::Enter(2, Trusting), Some(OutOfStep)),
         (RotationStep::Enter(1, Reissuing), Some(OutOfStep)),
         (RotationStep::Enter(1, Trusting), None),
@@ -101,7 +101,7 @@ fn out_of_order_rotation_step_changes_nothing() {
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("new", &Some(key(9))));
     assert_eq!((&cluster.worker_token, &cluster.manager_token), (&key(5), &key(6)));
     assert_eq!(
-        state.wanted_epoch(),
+        state.requested_epoch(),
         Epoch(2),
         "the data key that sealed the old root key is rotated"
     );
@@ -111,11 +111,11 @@ fn out_of_order_rotation_step_changes_nothing() {
 fn rotation_records_the_new_root_and_its_links() {
     let mut state = managers(2);
     let before = state.issued().count();
-    let first = Begin { link: String::new(), lifetime_secs: Some(3_600), ..begin(1, 2) };
+    let first = BeginRotation { link: String::new(), lifetime_secs: Some(3_600), ..begin(1, 2) };
     assert_eq!(take(&mut state, 60, RotationStep::Begin(Box::new(first))), Outcome::Done);
     assert_eq!(state.issued().count(), before + 2, "the empty link is not recorded");
     take(&mut state, 61, RotationStep::Abort(1));
-    take(&mut state, 62, begun(2, 3));
+    take(&mut state, 62, begin_step(2, 3));
     assert_eq!(
         state.cluster().unwrap().roots.lifetime_secs,
         Some(3_600),
@@ -123,14 +123,14 @@ fn rotation_records_the_new_root_and_its_links() {
     );
     state.run(63, at(63, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     take(&mut state, 64, RotationStep::Abort(2));
-    assert_eq!(take(&mut state, 65, begun(3, 4)), Outcome::Refused(Refusal::OldKey));
+    assert_eq!(take(&mut state, 65, begin_step(3, 4)), Outcome::Refused(Refusal::OldKey));
 }
 
 #[test]
 fn nodes_are_asked_to_acknowledge_until_they_do() {
     let instructions = |state: &State, n| state.trust_update_for(node_id(n)).unwrap();
     let quiet =
-        |bundle: &str| TrustInstructions { bundle: bundle.into(), ack: None, is_to_renew: false };
+        |bundle: &str| TrustInstructions { bundle: bundle.into(), ack: None, should_renew: false };
     assert_eq!(instructions(&rotating(Phase::Prepared), 3), quiet("pem"));
     let mut state = rotating(Phase::Trusting);
     let ack = |rotation, turn| Ack { rotation, turn };
@@ -168,7 +168,7 @@ fn nodes_are_asked_to_acknowledge_until_they_do() {
 fn node_renews_when_asked_or_its_issuer_is_untrusted() {
     let renews = |state: &State| {
         [2, 3].map(|n| {
-            state.trust_update_for(node_id(n)).is_some_and(|instructions| instructions.is_to_renew)
+            state.trust_update_for(node_id(n)).is_some_and(|instructions| instructions.should_renew)
         })
     };
     let mut state = rotating(Phase::Reissuing);
@@ -261,14 +261,14 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         state.run(1, at(10, Action::Cluster(ClusterAction::Create(create_args))));
         let certificate = new.clone();
         let link = String::new();
-        let first = Begin { mode, certificate, link, ..begin(1, 2) };
+        let first = BeginRotation { mode, certificate, link, ..begin(1, 2) };
         assert_eq!(take(&mut state, 2, RotationStep::Begin(Box::new(first))), Outcome::Done);
         for (secs, step) in (3..).zip(steps) {
             assert_eq!(take(&mut state, secs, step.clone()), Outcome::Done, "{step:?}");
         }
         let roots = Roots { generation, last_used: NEW, last_rotation, denied, ..Roots::default() };
         assert_eq!(state.cluster().unwrap().roots, roots, "{mode:?}");
-        assert_eq!(state.wanted_epoch(), Epoch(2), "{mode:?}");
+        assert_eq!(state.requested_epoch(), Epoch(2), "{mode:?}");
     }
 }
 

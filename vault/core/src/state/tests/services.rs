@@ -145,15 +145,20 @@ fn node_is_sent_only_its_own_tasks_and_values() {
         after != before && after[&task].is_unchanged_from(&before[&task]),
         "only the node's own report changed"
     );
-    let status = TaskStatus { state: TaskState::Complete, ..TaskStatus::clone(&ran(&state, task)) };
+    let status =
+        TaskStatus { state: TaskState::Complete, ..TaskStatus::clone(&task_status(&state, task)) };
     let report = TaskReport { task, status, held: None, seen: 0 };
     state.run(5, at(40, Action::Service(ServiceAction::ReportTasks(node, vec![report]))));
     let assignment = &state.assignments(node)[&task];
-    assert_eq!((&assignment.spec, assignment.values().count()), (&None, 0), "an exited task needs no values");
+    assert_eq!(
+        (&assignment.spec, assignment.values().count()),
+        (&None, 0),
+        "an exited task needs no values"
+    );
     assert!(!assignment.is_unchanged_from(&before[&task]));
 }
 
-fn ran(state: &State, task: TaskId) -> TaskStatus {
+fn task_status(state: &State, task: TaskId) -> TaskStatus {
     state.tasks().get(task).unwrap().status.clone()
 }
 
@@ -212,7 +217,7 @@ fn manual_rollback_bumps_the_version_index() {
     assert_eq!(service(&state).meta, Meta { version_index: 6, created_at, updated_at });
 }
 
-fn called(spec: &ServiceSpec, command: impl ToString) -> ServiceSpec {
+fn with_command(spec: &ServiceSpec, command: impl ToString) -> ServiceSpec {
     with(spec.clone(), |task| task.command = vec![command.to_string()])
 }
 
@@ -221,13 +226,13 @@ fn old_specs_are_kept_for_running_tasks_and_rollback() {
     let mut state = with_service(Follow::default());
     let first = service(&state).spec.clone();
     for (index, spec, expected) in [
-        (5, called(&first, "b"), &[0][..]),
-        (6, called(&first, "c"), &[0, 5]),
-        (7, called(&first, "d"), &[0, 6]),
+        (5, with_command(&first, "b"), &[0][..]),
+        (6, with_command(&first, "c"), &[0, 5]),
+        (7, with_command(&first, "d"), &[0, 6]),
         (8, first, &[7]),
     ] {
         assert_eq!(state.run(index, at(40, update(None, spec))), Outcome::Done);
-        let old_specs: Vec<_> = service(&state).former.keys().copied().collect();
+        let old_specs: Vec<_> = service(&state).earlier_specs.keys().copied().collect();
         assert_eq!(old_specs, expected, "{index}");
     }
 }
@@ -238,7 +243,7 @@ fn only_the_newest_old_specs_are_kept() {
     let spec = ServiceSpec { replicas: 100, ..service(&state).spec.clone() };
     for n in 1..=u8::try_from(FORMER_SPECS_MAX + 2).unwrap() {
         let index = 10 * u64::from(n);
-        state.run(index, at(40, update(None, called(&spec, n))));
+        state.run(index, at(40, update(None, with_command(&spec, n))));
         let id = TaskId::from_entropy(entropy(n + 30));
         let slot = u64::from(n) + 1;
         let service = service_id();
@@ -249,6 +254,6 @@ fn only_the_newest_old_specs_are_kept() {
             at(40, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)]))),
         );
     }
-    let old_specs = &service(&state).former;
+    let old_specs = &service(&state).earlier_specs;
     assert_eq!((old_specs.len(), old_specs.first_key_value().unwrap().0), (FORMER_SPECS_MAX, &20));
 }

@@ -16,17 +16,20 @@ fn groups(state: &State) -> impl Iterator<Item = RecipientGroup> {
 }
 
 fn find(state: &State, name: &str) -> Recipient {
-    groups(state).flat_map(|group| group.recipients).find(|recipient| recipient.name == name).unwrap()
+    groups(state)
+        .flat_map(|group| group.recipients)
+        .find(|recipient| recipient.name == name)
+        .unwrap()
 }
 
 fn facts(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) {
-    let Recipient { held, wanted: desired, status, .. } = find(state, name);
+    let Recipient { held, expected: desired, status, .. } = find(state, name);
     (held, desired, status)
 }
 
 #[test]
 fn only_canaries_should_have_the_pending_version() {
-    let state = &mut canary::trying();
+    let state = &mut canary::with_canary();
     canary::report(state, 30, TaskState::Preparing, 1);
     assert_eq!(facts(state, "web.1"), (vec![], Some(2), Starting));
     for n in [30, 31] {
@@ -41,7 +44,8 @@ fn only_canaries_should_have_the_pending_version() {
 fn exited_and_unplaced_tasks_count_as_missing() {
     let state = &mut with_tasks();
     canary::report(state, 32, TaskState::Failed, 1);
-    let counts: Vec<_> = groups(state).map(|group| (group.recipients.len(), group.missing)).collect();
+    let counts: Vec<_> =
+        groups(state).map(|group| (group.recipients.len(), group.missing)).collect();
     assert_eq!(counts, [(0, 2), (2, 0)]);
 }
 

@@ -59,7 +59,8 @@ fn pair([current, standby]: [u32; 2]) -> Vec<HeldVersion> {
 }
 
 pub(super) fn report(state: &mut State, task_state: TaskState, versions: [u32; 2]) {
-    let status = TaskStatus { state: task_state, ..state.tasks.get(task(30)).unwrap().status.clone() };
+    let status =
+        TaskStatus { state: task_state, ..state.tasks.get(task(30)).unwrap().status.clone() };
     let report =
         TaskReport { task: task(30), status, held: Some(pair(versions)), seen: state.index() };
     run(state, Action::Service(ServiceAction::ReportTasks(node(), vec![report])));
@@ -69,15 +70,16 @@ fn assigned(state: &State) -> Vec<u32> {
     state.assignments(node())[&task(30)].versions.iter().flatten().copied().collect()
 }
 
-fn secret(state: &State) -> &Versioned {
+fn secret(state: &State) -> &Secret {
     state.any_value(id(5)).unwrap()
 }
 
 /// Asserts that a round waits for a reason that contains `text` or, if that is empty, does not wait.
 #[track_caller]
 fn assert_waits(state: &State, text: &str) {
-    let reason =
-        state.dependent_on_older(secret(state)).map_or(String::new(), |dependent| dependent.cause.reason);
+    let reason = state
+        .dependent_on_older(secret(state))
+        .map_or(String::new(), |dependent| dependent.cause.reason);
     assert!(reason.contains(text) && reason.is_empty() == text.is_empty(), "{text}: {reason}");
 }
 

@@ -39,7 +39,9 @@ fn new(n: u16, role: Role, ttl_secs: Option<u64>, uses_max: Option<u32>) -> Acti
 }
 
 fn node(n: u16, role: Role) -> Node {
-    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else {
+        unreachable!()
+    };
     let mut bytes = [9; ENTROPY_BYTES];
     bytes[8..10].copy_from_slice(&n.to_le_bytes());
     let mut pin = [7; 32];
@@ -195,7 +197,7 @@ fn losing_a_manager_revokes_manager_tokens() {
     );
     assert_eq!(revoked(&forced), [true, false], "a forced cluster");
     let survivor = state.node(id).unwrap().as_ref().clone();
-    assert_eq!(revoked(&state.alone(survivor)), [true, true], "a restore");
+    assert_eq!(revoked(&state.into_single_node(survivor)), [true, true], "a restore");
 }
 
 #[test]
@@ -277,7 +279,10 @@ fn tokens_are_unique_and_found_by_id_or_prefix() {
     assert_eq!(find("nothing"), Err(LookupError::NotFound));
     assert_eq!(find(""), Err(LookupError::NotFound));
     let find_by_digest = |n| state.tokens().with_digest(&digest(n)).map(|token| token.id);
-    assert_eq!([find_by_digest(1), find_by_digest(2), find_by_digest(3)], [Some(first), Some(second), None]);
+    assert_eq!(
+        [find_by_digest(1), find_by_digest(2), find_by_digest(3)],
+        [Some(first), Some(second), None]
+    );
     assert_eq!(find_by_digest(0x100), None, "equal byte differences must not cancel out");
 }
 
@@ -319,7 +324,8 @@ fn action(state: &State, step: &TokenCommand) -> Action {
         }
         TokenCommand::Revoke(n) => Action::Cluster(ClusterAction::RevokeToken(token_id(n))),
         TokenCommand::Join(n, key, token) => {
-            let role = token.and_then(|token| state.tokens().get(token_id(token))).map(|token| token.role);
+            let role =
+                token.and_then(|token| state.tokens().get(token_id(token))).map(|token| token.role);
             let node = node(n, role.unwrap_or(Role::Worker));
             let token = token.map(token_id);
             let pins = vec![pin(key)];

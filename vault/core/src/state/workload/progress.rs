@@ -58,7 +58,7 @@ pub struct Blocker {
 
 /// The problems with workload certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CertificateTroubles {
+pub struct CertificateProblems {
     /// The services with a failed or overdue renewal, or a failed notification.
     pub failing: Vec<String>,
     /// The services whose programs were not notified, and whose old certificate expires or is revoked.
@@ -69,7 +69,7 @@ pub struct CertificateTroubles {
     pub overdue: Vec<(String, String)>,
     /// The time that the signing CA has left, if that is short.
     pub ca_left_secs: Option<u64>,
-    pub is_ca_known_to_former: bool,
+    pub is_ca_exposed: bool,
     pub is_rotation_stalled: bool,
 }
 
@@ -138,7 +138,8 @@ impl State {
     /// Returns what the current phase of a root rotation is waiting for. It visits every task and
     /// record.
     pub fn rotation_blockers(&self, now_secs: u64) -> BTreeSet<Blocker> {
-        let rotating = self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
+        let rotating =
+            self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
         let is_old = |record: &&Arc<Record>| {
             let status = self.certificate_status(record, now_secs);
@@ -164,9 +165,12 @@ impl State {
         });
         let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
-        let tasks = tasks.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
         let tasks =
-            tasks.map(|blocker| Blocker { needs_operator: blocker.needs_operator || is_late, ..blocker });
+            tasks.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
+        let tasks = tasks.map(|blocker| Blocker {
+            needs_operator: blocker.needs_operator || is_late,
+            ..blocker
+        });
         // Once the old root has no valid certificate left, an operator has nothing to protect.
         tasks.filter(|blocker| has_old || !blocker.needs_operator).chain(outside).collect()
     }
@@ -180,7 +184,8 @@ impl State {
         let required_revision = match phase {
             Phase::Distributing { since_index, .. } => since_index,
             Phase::Reissuing | Phase::Stable => {
-                let new = certificate.record.filter(|record| self.workload.is_under_active_root(record));
+                let new =
+                    certificate.record.filter(|record| self.workload.is_under_active_root(record));
                 new.map_or(u64::MAX, |record| record.index)
             }
         };
@@ -188,42 +193,46 @@ impl State {
         let scope = certificate.service.spec.name.to_string();
         let task = format!("task {name} on {}", self.node_name(certificate.task.node));
         let is_notified = certificate.grant.signal.is_some() || certificate.grant.exec.is_some();
-        let (needs_operator, text) = match certificate.holding.map(|holding| (&holding.report, holding.at_secs)) {
-            Some((report, _)) if !report.error.is_empty() => {
-                (true, format!("{task}: {}", report.error))
-            }
-            None => (false, format!("{task} is starting")),
-            Some((report, _)) if report.revision < required_revision => {
-                (!self.is_ready(certificate.task.node), format!("{task} has not received the new files"))
-            }
-            Some((report, _))
-                if report.loaded_revision < required_revision && certificate.service.spec.is_volume() =>
-            {
-                (true, format!("the users of volume {scope} may not have reloaded its files"))
-            }
-            Some((report, _)) if report.loaded_revision < required_revision && !is_notified => {
-                (true, format!("{task} has no signal or command, and was not restarted"))
-            }
-            Some((report, at_secs)) => {
-                let is_done =
-                    report.loaded_revision >= required_revision && now_secs.abs_diff(at_secs) >= RELOAD_SECS;
-                (false, (!is_done).then(|| format!("{task} is reloading"))?)
-            }
-        };
+        let (needs_operator, text) =
+            match certificate.holding.map(|holding| (&holding.report, holding.at_secs)) {
+                Some((report, _)) if !report.error.is_empty() => {
+                    (true, format!("{task}: {}", report.error))
+                }
+                None => (false, format!("{task} is starting")),
+                Some((report, _)) if report.revision < required_revision => (
+                    !self.is_ready(certificate.task.node),
+                    format!("{task} has not received the new files"),
+                ),
+                Some((report, _))
+                    if report.loaded_revision < required_revision
+                        && certificate.service.spec.is_volume() =>
+                {
+                    (true, format!("the users of volume {scope} may not have reloaded its files"))
+                }
+                Some((report, _)) if report.loaded_revision < required_revision && !is_notified => {
+                    (true, format!("{task} has no signal or command, and was not restarted"))
+                }
+                Some((report, at_secs)) => {
+                    let is_done = report.loaded_revision >= required_revision
+                        && now_secs.abs_diff(at_secs) >= RELOAD_SECS;
+                    (false, (!is_done).then(|| format!("{task} is reloading"))?)
+                }
+            };
         Some(Blocker { needs_operator, scope, text })
     }
 
     /// Returns the problems with workload certificates. It visits every task and record.
-    pub fn certificate_troubles(&self, now_secs: u64) -> CertificateTroubles {
+    pub fn certificate_problems(&self, now_secs: u64) -> CertificateProblems {
         let Some(authority) = &self.workload.authority else {
-            return CertificateTroubles::default();
+            return CertificateProblems::default();
         };
         let is_failing = |certificate: TaskCertificateState<'_>| {
             certificate.holding.is_some_and(|holding| !holding.report.error.is_empty())
                 || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
         };
         let is_unloaded = |certificate: TaskCertificateState<'_>| {
-            let holding = certificate.holding.filter(|holding| holding.loaded != holding.report.serial);
+            let holding =
+                certificate.holding.filter(|holding| holding.loaded != holding.report.serial);
             holding.and_then(|holding| self.workload.certificate(holding.loaded?)).is_some_and(
                 |old| {
                     (old.is_overdue(now_secs) || old.revoked.is_some())
@@ -232,17 +241,20 @@ impl State {
             )
         };
         let services = |predicate: &dyn Fn(TaskCertificateState<'_>) -> bool| {
-            let matching = self.services.iter().filter(|service| self.task_certificates(service).any(predicate));
+            let matching = self
+                .services
+                .iter()
+                .filter(|service| self.task_certificates(service).any(predicate));
             matching.map(|service| service.spec.name.to_string()).collect()
         };
         let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
-        CertificateTroubles {
+        CertificateProblems {
             failing: services(&is_failing),
             unloaded: services(&is_unloaded),
             cut_off: self.expired_on_lost_nodes(now_secs),
             overdue: self.overdue_outside(now_secs),
             ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
-            is_ca_known_to_former: self.is_known_to_former(authority),
+            is_ca_exposed: self.is_exposed_to_former_manager(authority),
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
                 && now_secs.saturating_sub(authority.changed_secs) > DISTRIBUTION_WARN_SECS,
         }
@@ -286,7 +298,7 @@ impl State {
             .collect()
     }
 
-    fn is_known_to_former(&self, authority: &Authority) -> bool {
+    fn is_exposed_to_former_manager(&self, authority: &Authority) -> bool {
         let cas = authority.cas.iter().filter(|ca| ca.is_root() || ca.id == authority.active);
         let mut keys = cas.filter_map(|ca| self.workload.keys.get(&ca.id));
         keys.any(|key| key.index <= self.workload.exposed_index)

@@ -55,7 +55,9 @@ impl TaskCertificateState<'_> {
     /// Returns whether the program started with its present files, or was notified of them.
     pub fn is_loaded(&self) -> bool {
         let report = self.holding.map(|holding| &holding.report);
-        report.is_some_and(|report| report.serial.is_some() && report.loaded_revision >= report.revision)
+        report.is_some_and(|report| {
+            report.serial.is_some() && report.loaded_revision >= report.revision
+        })
     }
 }
 
@@ -166,13 +168,18 @@ impl State {
         let is_granted = |grant: &&CertificateGrant| {
             service.spec.task.certificates.iter().any(|current| current.profile == grant.profile)
         };
-        let grant = self.grant_at(task, task_request.position).filter(is_granted).ok_or_else(|| {
-            RefusalKind::Denied.because("the service no longer has this certificate")
-        })?;
+        let grant =
+            self.grant_at(task, task_request.position).filter(is_granted).ok_or_else(|| {
+                RefusalKind::Denied.because("the service no longer has this certificate")
+            })?;
         let holder = holder_of(task, grant);
         let shared = self.workload.shared.get(&(service.id, grant.digest()));
         let shared = shared.filter(|_| grant.per == Per::Service);
-        let latest = if grant.per == Per::Task { task_request.held } else { shared.map(|shared| shared.serial) };
+        let latest = if grant.per == Per::Task {
+            task_request.held
+        } else {
+            shared.map(|shared| shared.serial)
+        };
         let record = latest.and_then(|serial| self.workload.certificate(serial));
         let record = record.filter(|record| record.request.holder == holder);
         let mut variables = match grant.per {
@@ -270,7 +277,8 @@ impl State {
         let (_, task) = self.task_on(node, report.task).ok()?;
         let holder = holder_of(task, self.grant_at(task, report.position)?);
         let record = report.serial.and_then(|serial| self.workload.certificate(serial));
-        report.serial = record.filter(|record| record.request.holder == holder).map(|record| record.serial);
+        report.serial =
+            record.filter(|record| record.request.holder == holder).map(|record| record.serial);
         report.revision = report.revision.min(self.index);
         report.loaded_revision = report.loaded_revision.min(report.revision);
         report.error = Note::new(&report.error).as_str().into();
@@ -306,7 +314,8 @@ impl State {
                 service.task_spec(task.spec_index).into_iter().flat_map(|spec| &spec.certificates);
             grants.zip(0..=u8::MAX).map(move |(grant, position)| {
                 let holding = self.workload.holdings.get(&(task.id, position)).map(AsRef::as_ref);
-                let record = holding.and_then(|holding| self.workload.certificate(holding.report.serial?));
+                let record =
+                    holding.and_then(|holding| self.workload.certificate(holding.report.serial?));
                 TaskCertificateState {
                     service,
                     task,
@@ -321,7 +330,8 @@ impl State {
     /// Returns the digests of the shared certificates in all specs that a service's tasks may run.
     pub(super) fn certificate_grants(&self, id: ServiceId) -> BTreeSet<ObjectId> {
         let service = self.services.get(id.object()).into_iter();
-        let specs = service.flat_map(|service| service.former.values().chain([&service.spec.task]));
+        let specs =
+            service.flat_map(|service| service.earlier_specs.values().chain([&service.spec.task]));
         let grants = specs.flat_map(|spec| &spec.certificates);
         grants.filter(|grant| grant.per == Per::Service).map(CertificateGrant::digest).collect()
     }
@@ -342,7 +352,10 @@ impl State {
         let needed = self.certificate_grants(id);
         let exists = self.services.get(id.object()).is_some();
         let workload = self.workload_mut();
-        let certificates = workload.shared.range((id, ObjectId::LEAST)..).take_while(|(shared_id, _)| shared_id.0 == id);
+        let certificates = workload
+            .shared
+            .range((id, ObjectId::MIN)..)
+            .take_while(|(shared_id, _)| shared_id.0 == id);
         let unused = certificates
             .filter(|(shared_id, _)| !needed.contains(&shared_id.1))
             .map(|(shared_id, shared)| (*shared_id, shared.key, shared.serial));

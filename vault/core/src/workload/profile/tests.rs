@@ -93,7 +93,7 @@ fn terms_come_from_the_profile_and_holder() {
     };
     let plain = Terms { usage: Usage::Server, ttl_secs: 7 * DAY, common_name: None, uri: None };
     assert_eq!(terms(spec("a.test", ""), Holder::User), plain);
-    let acme = Holder::Acme { key: ObjectId::LEAST, account: ObjectId::LEAST };
+    let acme = Holder::Acme { key: ObjectId::MIN, account: ObjectId::MIN };
     assert_eq!(terms(spec("a.test", ""), acme).ttl_secs, 90 * DAY);
     let common_name = "service".into();
     let trust_domain = "corp".into();

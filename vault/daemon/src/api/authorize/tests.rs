@@ -8,7 +8,7 @@ use coffer_audit::{Filter, Span};
 use coffer_manager::Limits;
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
-use coffer_testkit::TestFolder;
+use coffer_testkit::TestDir;
 use tower::{ServiceExt, service_fn};
 
 use super::*;
@@ -23,8 +23,8 @@ const PEER: Peer = Peer {
     login_user: None,
 };
 
-async fn daemon() -> (TestFolder, Arc<Daemon>) {
-    let dir = coffer_testkit::folder();
+async fn daemon() -> (TestDir, Arc<Daemon>) {
+    let dir = coffer_testkit::temp_dir();
     let space = Space::watch(dir.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let config = Config {
@@ -34,7 +34,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         network_pool: coffer_runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: dir.path().to_owned(),
         run_dir: dir.path().to_owned(),
-        listen: own_address(),
+        listen: random_loopback(),
         advertise: None,
         managers: Vec::new(),
         limits: Limits {
@@ -61,7 +61,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
 }
 
 /// Returns a random loopback address, so that tests can run side by side.
-fn own_address() -> std::net::SocketAddr {
+fn random_loopback() -> std::net::SocketAddr {
     let [a, b, c] = coffer_os::entropy::random();
     ([127, a | 1, b, c.clamp(1, 254)], 2377).into()
 }
@@ -118,9 +118,10 @@ async fn disallowed_calls_are_rejected_and_audited() {
     expected_records.push((1000, 77, Call::SecretsCreate.number(), 0));
     // The daemon's own user counts as root, but members of the socket's group do not.
     let daemon_uid = rustix::process::geteuid().as_raw();
-    for (uid, expected) in
-        [(daemon_uid, (Code::Ok, true)), (daemon_uid.wrapping_add(1), (Code::PermissionDenied, false))]
-    {
+    for (uid, expected) in [
+        (daemon_uid, (Code::Ok, true)),
+        (daemon_uid.wrapping_add(1), (Code::PermissionDenied, false)),
+    ] {
         let peer = Peer {
             login_user: None,
             uid,
@@ -140,7 +141,8 @@ async fn disallowed_calls_are_rejected_and_audited() {
         .iter()
         .filter(|record| record.index == 0)
         .flat_map(|record| {
-            (0..record.times).map(|_| (record.actor.uid, record.actor.pid, record.actor.call, record.outcome))
+            (0..record.times)
+                .map(|_| (record.actor.uid, record.actor.pid, record.actor.call, record.outcome))
         })
         .collect();
     actual.sort_unstable();

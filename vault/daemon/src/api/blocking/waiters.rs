@@ -25,7 +25,7 @@ use crate::api::connection_slots::{ConnectionSlot, ConnectionSlots};
 use crate::node::Daemon;
 
 /// The limit on waiting queries. Beyond it, the caller with the most loses its oldest.
-const WAITERS: Share = Share { total: 8_192, each: 2_048 };
+const WAITERS: Share = Share { total: 8_192, per_key: 2_048 };
 /// How often rights are checked, once for each login. They can expire without a log entry.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum pause between checks of the log, which batches the entries of a busy cluster.

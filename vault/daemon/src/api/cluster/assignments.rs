@@ -47,16 +47,16 @@ pub(in crate::api) async fn stream_assignments(
         messages,
         engine,
         count: 0,
-        is_begun: false,
+        has_started: false,
         has_more: false,
         part: Vec::new(),
         bytes: 0,
-        filled: BTreeMap::new(),
+        rendered: BTreeMap::new(),
     };
     let mut before = Arc::new(Assignments::new());
     loop {
         let current = Arc::clone(&assigned.borrow_and_update().assignments);
-        if engine.is_some() && !outgoing.is_begun {
+        if engine.is_some() && !outgoing.has_started {
             // An engine stops any task missing from the first message, so that message cannot be
             // split, yet old engines have a low message size limit. Send the tasks that the engine
             // may already know first, and the rest in later messages.
@@ -111,13 +111,13 @@ struct AssignmentStream {
     engine: Option<NodeId>,
     /// The sequence number of the last message.
     count: u64,
-    is_begun: bool,
+    has_started: bool,
     /// Whether the last message was marked as incomplete, meaning that more changes follow.
     has_more: bool,
     part: Vec<AssignmentChange>,
     bytes: usize,
     /// The rendered templates sent to an engine for each task that is starting.
-    filled: BTreeMap<TaskId, Vec<(Class, String)>>,
+    rendered: BTreeMap<TaskId, Vec<(Class, String)>>,
 }
 
 /// The size at which a message to an engine is sent. The message can exceed this size by at most
@@ -161,8 +161,11 @@ impl AssignmentStream {
         }
         let is_starting =
             |id: &TaskId| current.get(id).is_some_and(|task| task.reached < TaskState::Running);
-        let rendered_ids: Vec<_> =
-            self.filled.extract_if(.., |id, _| !is_starting(id)).flat_map(|(_, ids)| ids).collect();
+        let rendered_ids: Vec<_> = self
+            .rendered
+            .extract_if(.., |id, _| !is_starting(id))
+            .flat_map(|(_, ids)| ids)
+            .collect();
         for (class, id) in
             old_keys.difference(&new_keys).map(|key| (key.class, wire_id(*key))).chain(rendered_ids)
         {
@@ -170,7 +173,7 @@ impl AssignmentStream {
             self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
         }
         let is_flushed = self.part.is_empty() && !self.has_more;
-        if is_flushed && self.is_begun { Ok(()) } else { self.send(false).await }
+        if is_flushed && self.has_started { Ok(()) } else { self.send(false).await }
     }
 
     async fn add_values(
@@ -185,7 +188,7 @@ impl AssignmentStream {
                 continue;
             }
             // If the value has since been removed, the task reports it as missing.
-            if let Some((value, bytes)) = open(&mut reader, key) {
+            if let Some((value, bytes)) = decrypt_value(&mut reader, key) {
                 self.add(AssignmentAction::Update, value_item(key.class, value), bytes).await?;
             }
             if key.field.is_some() {
@@ -211,7 +214,7 @@ impl AssignmentStream {
         else {
             return Ok(Some(outgoing));
         };
-        let rendered = match templates::fill(manager, id, node, task, container).await {
+        let rendered = match templates::render_templates(manager, id, node, task, container).await {
             Ok(rendered) => rendered,
             // Ignore the error, because the engine has already created the container and only needs
             // its desired state.
@@ -228,7 +231,7 @@ impl AssignmentStream {
                 return Ok(None);
             }
         };
-        self.filled.insert(id, rendered.keys().cloned().collect());
+        self.rendered.insert(id, rendered.keys().cloned().collect());
         for ((class, id), value) in rendered {
             let data = value.content.expose().to_vec();
             let bytes = value.content.len();
@@ -259,17 +262,17 @@ impl AssignmentStream {
         // Allow for the overhead of IDs and numbers.
         self.bytes = self.bytes.saturating_add(bytes).saturating_add(256);
         // An engine stops any task missing from the first message, so never split that one.
-        let can_split = self.engine.is_none() || self.is_begun;
+        let can_split = self.engine.is_none() || self.has_started;
         let max_bytes = if self.engine.is_some() { ENGINE_BYTES } else { ASSIGNMENT_BYTES_MAX / 2 };
         let is_full = self.bytes >= max_bytes;
         if is_full && can_split { self.send(true).await } else { Ok(()) }
     }
 
     async fn send(&mut self, has_more: bool) -> Result<(), Disconnected> {
-        let kind = if self.is_begun { Type::Incremental } else { Type::Complete };
-        let applies_to = if self.is_begun { self.count.to_string() } else { String::new() };
+        let kind = if self.has_started { Type::Incremental } else { Type::Complete };
+        let applies_to = if self.has_started { self.count.to_string() } else { String::new() };
         self.count = self.count.saturating_add(1);
-        (self.is_begun, self.has_more, self.bytes) = (true, has_more, 0);
+        (self.has_started, self.has_more, self.bytes) = (true, has_more, 0);
         let message = AssignmentsMessage {
             r#type: kind.into(),
             applies_to,
@@ -289,7 +292,7 @@ fn value_item(class: Class, value: AssignedValue) -> Item {
 }
 
 /// Decrypts a version or field for the node that needs it, and returns it with its length.
-fn open(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, usize)> {
+fn decrypt_value(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, usize)> {
     let opened = reader.get(key).inspect_err(|error| {
         let object = key.object;
 let version = key.version;

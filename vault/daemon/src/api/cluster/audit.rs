@@ -65,8 +65,8 @@ impl Daemon {
         manager: &Manager,
         request: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
-        let node =
-            NodeId::parse(&request.node).map_err(|_| Status::invalid_argument("invalid node ID"))?;
+        let node = NodeId::parse(&request.node)
+            .map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if node != manager.node_id() {
             return self.relay.ask(node, request).await;
         }
@@ -81,7 +81,8 @@ pub(in crate::api) async fn check(
     numbers: Vec<u64>,
 ) -> Result<v1::CheckAuditResponse, Status> {
     // The manager that received the original request has already limited concurrency.
-    let reports = scan(true, move |should_continue| manager.check_audit(&numbers, should_continue)).await?;
+    let reports =
+        scan(true, move |should_continue| manager.check_audit(&numbers, should_continue)).await?;
     let reports =
         reports.map_err(|error| Status::data_loss(coffer_os::error_chain::chain(&error)))?;
     Ok(v1::CheckAuditResponse { reports: reports.iter().map(audit_report_to).collect() })

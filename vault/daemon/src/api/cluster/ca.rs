@@ -57,7 +57,7 @@ impl NodeCa for Daemon {
         // Limit concurrency, because all calls that are waiting for the same response from the
         // leader resume at once.
         let issuance = Box::pin(issue_to(&manager, identity, &request, availability));
-        let id = self.turns.take(issuance).await?;
+        let id = self.turns.run(issuance).await?;
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
             node_id: id.to_string(),
             node_membership: node_spec::Membership::Accepted.into(),
@@ -115,14 +115,14 @@ async fn issue_to(
             manager.admit(Applicant { request: csr, token, availability, level }).await
         }
     };
-    issued.map_err(|error| of_admit(&error))
+    issued.map_err(|error| admit_status(&error))
 }
 
 fn node_of(claim: &Claim) -> Result<NodeId, Status> {
     NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node certificate"))
 }
 
-pub(in crate::api) fn of_admit(error: &AdmitError) -> Status {
+pub(in crate::api) fn admit_status(error: &AdmitError) -> Status {
     match error {
         AdmitError::Token | AdmitError::Csr(_) | AdmitError::KeyTaken => {
             Status::invalid_argument(error.to_string())
@@ -132,7 +132,7 @@ pub(in crate::api) fn of_admit(error: &AdmitError) -> Status {
         | AdmitError::TooLate(_)
         | AdmitError::WasManager(_) => Status::failed_precondition(error.to_string()),
         AdmitError::TooOften => Status::resource_exhausted(error.to_string()),
-        AdmitError::Call(error) => errors::of_manager_call(error),
+        AdmitError::Call(error) => errors::call_error_status(error),
         AdmitError::External(error) => Status::unavailable(error.to_string()),
         AdmitError::Value(_) | AdmitError::Issue(_) => Status::internal(error.to_string()),
     }

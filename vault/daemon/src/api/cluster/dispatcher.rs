@@ -35,18 +35,18 @@ const WEIGHT: i64 = 10;
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-fn of_session(error: &SessionError) -> Status {
+fn session_status(error: &SessionError) -> Status {
     match error {
         SessionError::NotLeader | SessionError::TooMany(_) => {
             Status::unavailable(error.to_string())
         }
         SessionError::NotRegistered => Status::invalid_argument(error.to_string()),
-        SessionError::Call(error) => errors::of_manager_call(error),
+        SessionError::Call(error) => errors::call_error_status(error),
     }
 }
 
 fn session_id(text: &str) -> Result<ObjectId, Status> {
-    ObjectId::parse(text).map_err(|_| of_session(&SessionError::NotRegistered))
+    ObjectId::parse(text).map_err(|_| session_status(&SessionError::NotRegistered))
 }
 
 fn origin<T>(request: &Request<T>) -> Option<IpAddr> {
@@ -75,7 +75,10 @@ fn parse_description(
         engine_silent_since: (reported.coffer_engine_silent_since > 0)
             .then(|| Timestamp::from_nanos(reported.coffer_engine_silent_since)),
         is_rootless: reported.coffer_is_rootless,
-        address: advertised.into_iter().chain(origin).find_map(|address| worker_address(address, manager_ip)),
+        address: advertised
+            .into_iter()
+            .chain(origin)
+            .find_map(|address| worker_address(address, manager_ip)),
     };
     let level = Level(reported.coffer_level.max(Level::FIRST.0));
     let hostname = reported.hostname;
@@ -160,7 +163,7 @@ impl Dispatcher for Daemon {
         let manager = self.manager()?;
         let description = parse_description(description, origin, &manager.announced_address())?;
         let new_session = manager.begin_session(id, description, &trust_root).await;
-        let new_session = new_session.map_err(|error| of_session(&error))?;
+        let new_session = new_session.map_err(|error| session_status(&error))?;
         let NewSession { session, session_info } = new_session;
         let messages =
             WatchStream::new(session_info).map(move |update| Ok(message(id, session, &update)));
@@ -181,13 +184,16 @@ impl Dispatcher for Daemon {
         } else if !heartbeat.coffer_trusts.is_empty() {
             manager.update_trust(id, session, &heartbeat.coffer_trusts).await
         } else if heartbeat.coffer_description.is_some() {
-            let description =
-                parse_description(heartbeat.coffer_description, origin, &manager.announced_address())?;
+            let description = parse_description(
+                heartbeat.coffer_description,
+                origin,
+                &manager.announced_address(),
+            )?;
             manager.update_description(id, session, description).await
         } else {
             manager.sessions().beat(id, session)
         };
-        result.map_err(|error| of_session(&error))?;
+        result.map_err(|error| session_status(&error))?;
         Ok(Response::new(swarmkit::HeartbeatResponse { period: Some(next_beat()) }))
     }
 
@@ -199,14 +205,14 @@ impl Dispatcher for Daemon {
         let request = request.into_inner();
         let session = session_id(&request.session_id)?;
         let manager = self.manager()?;
-        manager.sessions().beat(id, session).map_err(|error| of_session(&error))?;
+        manager.sessions().beat(id, session).map_err(|error| session_status(&error))?;
         if let Some(bytes) = request.coffer_volumes {
             let report = decode_volume_report(&bytes);
             let report = report.map_err(|_| Status::invalid_argument("invalid volume report"))?;
-            let changes = manager.volume_news(id, report).await?;
+            let changes = manager.volume_report_action(id, report).await?;
             if changes.is_some() {
                 let permission = manager.sessions().may_write(id, session).await;
-                permission.map_err(|error| of_session(&error))?;
+                permission.map_err(|error| session_status(&error))?;
             }
             let coffer_restart_turns = manager.restart_turns(id, changes).await?;
             return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
@@ -219,7 +225,7 @@ impl Dispatcher for Daemon {
         let reports = assignments::reports(&manager.consensus().view().state, id, request.updates)?;
         if !reports.is_empty() {
             let permission = manager.sessions().may_write(id, session).await;
-            permission.map_err(|error| of_session(&error))?;
+            permission.map_err(|error| session_status(&error))?;
             manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
@@ -245,7 +251,7 @@ impl Dispatcher for Daemon {
         let session = session_id(&request.session_id)?;
         let reports = wire::parse_reports(request.reports)?;
         let manager = self.manager()?;
-        manager.sessions().may_write(id, session).await.map_err(|error| of_session(&error))?;
+        manager.sessions().may_write(id, session).await.map_err(|error| session_status(&error))?;
         manager.report_certificates(id, reports).await?;
         Ok(Response::new(swarmkit::ReportCertificatesResponse {}))
     }
@@ -258,9 +264,10 @@ impl Dispatcher for Daemon {
         let id = caller(&request)?;
         let session = session_id(&request.into_inner().session_id)?;
         let manager = self.manager()?;
-        let assigned = manager.assigned(id, session).map_err(|error| of_session(&error))?;
+        let assigned = manager.assigned(id, session).map_err(|error| session_status(&error))?;
         let (messages, receiver) = mpsc::channel(1);
-        let streamer = assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
+        let streamer =
+            assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
         let task = self.node_runtime.spawn(streamer);
         manager.sessions().set_stream_task(id, session, task.abort_handle());
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))

@@ -21,7 +21,7 @@ pub(in crate::api) struct Suspects(Mutex<Vec<Suspect>>);
 
 struct Suspect {
     certificate: Digest,
-    made_secs: u64,
+    issued_secs: u64,
     node: String,
     since: Instant,
 }
@@ -36,10 +36,12 @@ impl Suspects {
             return;
         }
         let mut suspects = self.0.lock();
-        if suspects.len() < SUSPECTS_MAX && suspects.iter().all(|suspect| suspect.certificate != certificate) {
+        if suspects.len() < SUSPECTS_MAX
+            && suspects.iter().all(|suspect| suspect.certificate != certificate)
+        {
             let node = claim.node.clone();
             let since = Instant::now();
-            suspects.push(Suspect { certificate, made_secs: issued_secs, node, since });
+            suspects.push(Suspect { certificate, issued_secs, node, since });
         }
     }
 
@@ -49,11 +51,14 @@ impl Suspects {
     }
 
     /// Returns the nodes named in forged certificates. Each certificate is reported once.
-    pub(in crate::api) fn found(&self, state: &State) -> Vec<String> {
+    pub(in crate::api) fn take_forged(&self, state: &State) -> Vec<String> {
         let mut suspects = self.0.lock();
-        suspects.retain(|suspect| state.is_forged(suspect.certificate, suspect.made_secs, &suspect.node));
-        let (forged, rest) =
-            suspects.drain(..).partition::<Vec<_>, _>(|suspect| suspect.since.elapsed() >= REPLICATION_GRACE);
+        suspects.retain(|suspect| {
+            state.is_forged(suspect.certificate, suspect.issued_secs, &suspect.node)
+        });
+        let (forged, rest) = suspects
+            .drain(..)
+            .partition::<Vec<_>, _>(|suspect| suspect.since.elapsed() >= REPLICATION_GRACE);
         *suspects = rest;
         forged.into_iter().map(|suspect| suspect.node).collect()
     }

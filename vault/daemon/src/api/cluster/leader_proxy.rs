@@ -107,7 +107,8 @@ pub(in crate::api) async fn route_connection(
     if let Some(buffered) = buffered.filter(|_| is_for_leader)
         && let Some(target) = remote_leader(daemon)
     {
-        let connect_result = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(target.addr)).await;
+        let connect_result =
+            timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(target.addr)).await;
         // An unreachable leader may have been deposed. In that case, respond from this manager.
         if let Ok(Ok(leader)) = connect_result {
             leader.set_nodelay()?;
@@ -202,7 +203,8 @@ impl AsyncRead for RecordingWire {
             buffered.extend_from_slice(new_bytes);
         }
         if let Some(remaining) = self.bytes_left {
-            let remaining = remaining.checked_sub(new_bytes.len()).ok_or(io::ErrorKind::QuotaExceeded)?;
+            let remaining =
+                remaining.checked_sub(new_bytes.len()).ok_or(io::ErrorKind::QuotaExceeded)?;
             self.bytes_left = Some(remaining);
         }
         Poll::Ready(Ok(()))
@@ -251,7 +253,9 @@ mod tests {
         let (mut follower, leader) = tokio::io::duplex(64);
         follower.write_all(&[&forward_header(from)[..], b"TLS"].concat()).await.unwrap();
         let mut connection = NewConnection::read(Wire::Simulated(Box::new(leader))).await.unwrap();
-        assert!(matches!(connection.route, Route::Forwarded(source) if source.to_canonical() == from));
+        assert!(
+            matches!(connection.route, Route::Forwarded(source) if source.to_canonical() == from)
+        );
         let mut rest = [0; 3];
         connection.wire.read_exact(&mut rest).await.unwrap();
         assert_eq!((&rest, connection.ahead), (b"TLS", None));

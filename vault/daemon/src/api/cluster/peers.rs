@@ -31,7 +31,7 @@ impl Managers for Daemon {
     ) -> Result<Response<v1::AdmitResponse>, Status> {
         let (manager, view) = self.view().await?;
         let node = manager_record(claim_of(&request).as_ref(), &view.state)?;
-        let description = parse_place(request.get_ref())?;
+        let description = parse_description(request.get_ref())?;
         let raft_id = require_admissible(&manager, &view, node, &description).await?;
         let key = parse_pin(&request.get_ref().peer_key)?;
         if !description.is_recorded_in(node) {
@@ -71,7 +71,7 @@ impl Managers for Daemon {
         }
         let managers = state.managers().filter_map(|node| ListedManager::of(node));
         let managers = managers.map(|listed| listed_to(&listed)).collect();
-        let rollovers = rollovers::read(manager.locking().folder.as_ref());
+        let rollovers = rollovers::read(manager.locking().dir.as_ref());
         let rollovers = rollovers.iter().map(Rollover::encode).collect();
         Ok(Response::new(v1::ListManagersResponse { rollovers, managers }))
     }
@@ -97,7 +97,7 @@ impl Managers for Daemon {
         let id = member(&request, &manager, &view.state)?;
         let v1::RenewManagerRequest { request, key_in_use } = request.into_inner();
         let renewed = manager.renew(id, parse_pin(&key_in_use)?, &request).await;
-        renewed.map_err(|error| ca::of_admit(&error))?;
+        renewed.map_err(|error| ca::admit_status(&error))?;
         Ok(Response::new(v1::RenewManagerResponse {}))
     }
 
@@ -187,7 +187,7 @@ fn parse_pin(bytes: &[u8]) -> Result<KeyPin, Status> {
     bytes.try_into().map(KeyPin).map_err(|_| Status::invalid_argument("expected a key digest"))
 }
 
-fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerDescription, Status> {
+fn parse_description(request: &v1::AdmitRequest) -> Result<ManagerDescription, Status> {
     let addr = coffer_os::address::parse(&request.addr, 0)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     if [&request.hostname, &request.engine_version].into_iter().any(|text| !is_one_word(text)) {
@@ -236,7 +236,10 @@ async fn require_admissible(
     let other = view.state.manager_at(node.id, &description.addr);
     if let Some(other) = other.and_then(|id| view.state.node(id))
         && other.seat.peer_key.is_some()
-        && manager.key_at(&description.addr).await.is_some_and(|key| other.seat.keys().contains(&key))
+        && manager
+            .key_at(&description.addr)
+            .await
+            .is_some_and(|key| other.seat.keys().contains(&key))
     {
         return Err(Status::failed_precondition(format!(
             "{} is the address of manager {}. Give each manager its own --advertise-addr",

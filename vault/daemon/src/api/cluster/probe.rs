@@ -34,8 +34,8 @@ impl Peers for Daemon {
         }
         let view = manager.consensus().view();
         let members = request.members.iter().take(MANAGERS_LISTED_MAX);
-        let members =
-            members.filter_map(|member| Some((NodeId::parse(&member.node_id).ok()?, member.raft_id)));
+        let members = members
+            .filter_map(|member| Some((NodeId::parse(&member.node_id).ok()?, member.raft_id)));
         let (removed, present): (Vec<_>, Vec<_>) =
             members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
         let is_admitted = |(id, raft_id): &(NodeId, u64)| {

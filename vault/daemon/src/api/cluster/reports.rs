@@ -1,16 +1,16 @@
 //! `Managers.Report`, which shares a manager's local status with the other managers.
 
 use coffer_core::health::StateDigest;
-use coffer_core::health::own_warnings;
+use coffer_core::health::local_warnings;
 use coffer_manager::Manager;
 use coffer_proto::v1;
 
-use crate::api::operator::api_port::own_listener;
+use crate::api::operator::api_port::local_listener;
 use crate::metrics::cluster_health::ClusterHealth;
 
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
-    let ClusterHealth { view, standing: raft_status, facts, .. } = ClusterHealth::of(manager);
+    let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::of(manager);
     // Only the leader reports the members' progress. It includes itself, so that all managers show
     // the same table.
     let followers = raft_status.members.iter().filter(|_| raft_status.is_leader);
@@ -20,7 +20,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         silent_ms: member.silent_millis,
         stuck_ms: member.stuck_millis,
     });
-    let warnings = own_warnings(&facts).into_iter().map(crate::api::operator::status::warning);
+    let warnings = local_warnings(&facts).into_iter().map(crate::api::operator::status::warning);
     let digests = manager.consensus().digests().latest().into_iter();
     let digests = digests.map(|StateDigest { index, version, digest }| v1::StateDigest {
         index,
@@ -31,14 +31,16 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         has_conflict: facts.conflict_index.is_some(),
         digests: digests.collect(),
         term: raft_status.term,
-        leader_id: raft_status.leader_member().map_or_else(String::new, |member| member.node_id.clone()),
+        leader_id: raft_status
+            .leader_member()
+            .map_or_else(String::new, |member| member.node_id.clone()),
         last_index: raft_status.last_index,
         followers: followers.collect(),
         warnings: warnings.collect(),
         lock_version: manager.locking().followed_version(),
         has_unlock_command: facts.unlock.has_command,
         // Read this after the version, so that it does not describe an earlier key.
-        has_unlock_trouble: manager.locking().enrollment.trouble().is_some(),
-        api: Some(own_listener(manager, &view.state)),
+        has_unlock_problem: manager.locking().enrollment.problem().is_some(),
+        api: Some(local_listener(manager, &view.state)),
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes the task message that is common to Coffer's nodes and Docker Engines.
 
 use coffer_core::id::TaskId;
-use coffer_core::service::assignment::{Assignment, Facts, ValueKey};
+use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey};
 use coffer_proto::swarmkit;
 use coffer_service_spec::message::task_bytes;
 
@@ -12,7 +12,7 @@ pub(in crate::api) fn wire_id(key: ValueKey) -> String {
 
 pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
     let status = swarmkit::TaskStatus { state: task.reached.number(), ..Default::default() };
-    let to_annotations = |facts: &Facts| swarmkit::Annotations {
+    let to_annotations = |facts: &TaskMetadata| swarmkit::Annotations {
         name: facts.service_name.clone(),
         labels: facts.labels.as_map().clone(),
     };

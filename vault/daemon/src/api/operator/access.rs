@@ -17,7 +17,7 @@ use coffer_proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
 
 use super::subjects::{
-    self, binding_from, binding_to, change_of, end_from, end_to, name_from, need_from,
+    self, binding_from, binding_to, change_of, end_from, end_to, name_from, parse_required_right,
 };
 use super::{login, trust};
 use crate::api::convert::{self, nanos, request_context};
@@ -80,10 +80,16 @@ impl Access for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity();
-        let limits = manager.limits_left(&context, &rights).into_iter().map(|(operation, remaining)| {
-            let Rate { burst, every_secs } = operation.rate();
-            v1::RateLimit { operation: operation.words().to_owned(), remaining, burst, every_secs }
-        });
+        let limits =
+            manager.limits_left(&context, &rights).into_iter().map(|(operation, remaining)| {
+                let Rate { burst, every_secs } = operation.rate();
+                v1::RateLimit {
+                    operation: operation.display_name().to_owned(),
+                    remaining,
+                    burst,
+                    every_secs,
+                }
+            });
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
             login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
@@ -107,13 +113,13 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
-        let required = need_from(&verb, &kind, &name)?;
+        let required = parse_required_right(&verb, &kind, &name)?;
         let policy = view.state.policy();
         let now = manager.now();
         let mut rights = manager.rights(&view.state, &context);
         let caller_rights = rights.clone();
         if !subject.is_empty() {
-            caller_rights.require(&need_to_ask(&required)).or_status()?;
+            caller_rights.require(&right_to_query(&required)).or_status()?;
             rights =
                 policy.rights_of_subject(policy.subject(&name_from(&subject)?).or_status()?, now);
         }
@@ -126,7 +132,8 @@ impl Access for Daemon {
             };
             response.services = caller_rights.services_changed_by(&view.state, &required);
         } else {
-            response.roles = Role::with(required.verb, required.kind).map(|role| role.to_string()).collect();
+            response.roles =
+                Role::with(required.verb, required.kind).map(|role| role.to_string()).collect();
             let granters = policy.granters(&required, now, GRANTERS_SHOWN);
             response.granters = granters.iter().map(ToString::to_string).collect();
         }
@@ -139,8 +146,8 @@ impl Access for Daemon {
     ) -> Result<Response<v1::WhoResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::WhoRequest { verb, kind, name } = request.into_inner();
-        let required = need_from(&verb, &kind, &name)?;
-        rights.require(&need_to_ask(&required)).or_status()?;
+        let required = parse_required_right(&verb, &kind, &name)?;
+        rights.require(&right_to_query(&required)).or_status()?;
         let mut all_holders =
             view.state.policy().holders(&required, manager.now()).map(|holder| v1::RightHolder {
                 subject: holder.subject.to_string(),
@@ -184,13 +191,14 @@ impl Access for Daemon {
         let state = &view.state;
         let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
-            state.judge(&rights, &Action::Access(change.clone()), manager.now()).or_status()?;
+            state.authorize(&rights, &Action::Access(change.clone()), manager.now()).or_status()?;
             state.policy().after(&change, manager.now()).map(|_| state.index()).or_status()?
         } else {
             manager.act_for(context, Action::Access(change)).await?.index
         };
         let mut bindings = state.policy().bindings_of(binding.subject.as_str()).iter();
-        let replaced = bindings.find(|existing| existing.is(&binding) && manager.now() < existing.until);
+        let replaced =
+            bindings.find(|existing| existing.is(&binding) && manager.now() < existing.until);
         // These counts need no filtering, because a caller who may grant the binding may also see
         // everything that it covers.
         let mut response = Response::new(v1::GrantResponse {
@@ -230,7 +238,7 @@ impl Access for Daemon {
         let invite = Some(manager.code_digest(&code));
         let change = IdentityChange { invite, grant: grant.transpose()?, ..change_of(&name)? };
         let action = Action::Access(PolicyChange::Identity(Box::new(change)));
-        view.state.judge(&rights, &action, manager.now()).or_status()?;
+        view.state.authorize(&rights, &action, manager.now()).or_status()?;
         let line =
             login::line(&manager, login::addr_of(&manager, &view.state, addr)?, Some(code)).await?;
         let invited_until = nanos(manager.now().plus(INVITATION_NS));
@@ -333,7 +341,7 @@ impl Access for Daemon {
 }
 
 /// Returns the permission required to ask who else has `required`.
-fn need_to_ask(required: &RequiredRight) -> RequiredRight {
+fn right_to_query(required: &RequiredRight) -> RequiredRight {
     RequiredRight { verb: Verb::See, kind: Kind::Access, ..required.clone() }
 }
 

@@ -52,7 +52,11 @@ impl AcmeKeys for Daemon {
             uses: key.uses,
             uses_max: key.spec.uses_max,
             expires_at: key.expiry_secs,
-            creator: key.creator.as_ref().map_or("root", |creator| creator.name.as_str()).to_owned(),
+            creator: key
+                .creator
+                .as_ref()
+                .map_or("root", |creator| creator.name.as_str())
+                .to_owned(),
             status: view.state.acme_key_status(key, now).to_string(),
         });
         Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))

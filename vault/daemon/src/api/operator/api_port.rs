@@ -117,14 +117,14 @@ async fn listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
         listener: match reports.get(node.id.as_str()) {
             Some(PeerReport::Report(report)) => report.api.clone(),
             Some(PeerReport::Refusal | PeerReport::Silence) => None,
-            None => (node.id == manager.node_id()).then(|| own_listener(manager, &state)),
+            None => (node.id == manager.node_id()).then(|| local_listener(manager, &state)),
         },
     });
     managers.collect()
 }
 
 /// Returns the state of this manager's API port.
-pub(in crate::api) fn own_listener(manager: &Manager, state: &State) -> v1::ApiListener {
+pub(in crate::api) fn local_listener(manager: &Manager, state: &State) -> v1::ApiListener {
     let status = manager.meters().clients.port_status();
     let node_addr = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
     let discovery_problem = status.discovery_problem();

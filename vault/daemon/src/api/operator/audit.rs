@@ -30,7 +30,7 @@ use query::Query;
 const WAITING_MAX: usize = 8;
 
 impl AuditService for Daemon {
-    type QueryStream = ResponseStream<v1::AuditAnswer>;
+    type QueryStream = ResponseStream<v1::AuditResponse>;
 
     async fn query(
         &self,
@@ -53,12 +53,11 @@ impl AuditService for Daemon {
             Nodes { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
         let query = Query::parse(request, nodes).await?;
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        self.spawn_for(payer, query.answer(sender));
+        self.spawn_for(payer, query.stream_results(sender));
         let responses = ReceiverStream::new(receiver);
         Ok(Response::new(match reader {
-            Some(reader) => {
-                reader.while_allowed(responses, |rights| rights.require_some(Verb::Read, Kind::Audit))
-            }
+            Some(reader) => reader
+                .while_allowed(responses, |rights| rights.require_some(Verb::Read, Kind::Audit)),
             None => Box::pin(responses),
         }))
     }
@@ -74,7 +73,9 @@ impl AuditService for Daemon {
             return Ok(Response::new(verify::managers(&self.manager()?, &checkpoints).await?));
         }
         let directory = self.opens()?;
-        let verified = scan(is_root, move |should_continue| secret_access::verify(&directory, should_continue));
+        let verified = scan(is_root, move |should_continue| {
+            secret_access::verify(&directory, should_continue)
+        });
         let mut response = v1::VerifyAuditResponse::default();
         match verified.await? {
             Ok((first, last)) => response.logs.push(v1::VerifiedLog {

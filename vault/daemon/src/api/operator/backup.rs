@@ -63,7 +63,7 @@ impl Backup for Daemon {
         let permit = permit(&ROOT_PERMITS)?;
         let manager = self.manager()?;
         let saved = backup::save(&manager, stale).await;
-        let (header, view, keyring) = saved.map_err(|error| errors::of_save(&error))?;
+        let (header, view, keyring) = saved.map_err(|error| errors::save_status(&error))?;
         let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let first = v1::SaveBackupResponse { header: Some(to_message(&header)), data: Vec::new() };
         sender
@@ -85,8 +85,8 @@ impl Backup for Daemon {
         &self,
         request: Request<Streaming<v1::BackupPiece>>,
     ) -> Result<Response<v1::InspectBackupResponse>, Status> {
-        let (header, _) = read(request, |file, key| {
-            backup::read_header(file, key).map_err(|error| errors::of_backup(&error))
+        let (header, _) = read_upload(request, |file, key| {
+            backup::read_header(file, key).map_err(|error| errors::backup_status(&error))
         })
         .await?;
         let header = Some(to_message(&header));
@@ -97,8 +97,8 @@ impl Backup for Daemon {
         &self,
         request: Request<Streaming<v1::BackupPiece>>,
     ) -> Result<Response<v1::InspectBackupResponse>, Status> {
-        let (contents, _) = read(request, |file, key| {
-            backup::open(file, key).map_err(|error| errors::of_backup(&error))
+        let (contents, _) = read_upload(request, |file, key| {
+            backup::open(file, key).map_err(|error| errors::backup_status(&error))
         })
         .await?;
         let header = Some(to_message(&contents.header));
@@ -110,14 +110,14 @@ impl Backup for Daemon {
         request: Request<Streaming<v1::BackupPiece>>,
     ) -> Result<Response<v1::RestoreBackupResponse>, Status> {
         if self.manager().is_ok() {
-            return Err(errors::of_init(&InitError::Exists));
+            return Err(errors::init_status(&InitError::Exists));
         }
-        let (contents, options) = read(request, |file, key| {
-            backup::open(file, key).map_err(|error| errors::of_backup(&error))
+        let (contents, options) = read_upload(request, |file, key| {
+            backup::open(file, key).map_err(|error| errors::backup_status(&error))
         })
         .await?;
         let restored = Box::pin(self.restore(contents, &options.advertise_addr)).await;
-        let restored = restored.map_err(|error| errors::of_init(&error))?;
+        let restored = restored.map_err(|error| errors::init_status(&error))?;
         Ok(Response::new(v1::RestoreBackupResponse {
             header: Some(to_message(&restored.header)),
             node_id: restored.node_id.to_string(),
@@ -131,8 +131,8 @@ impl Backup for Daemon {
         request: Request<Streaming<v1::BackupPiece>>,
     ) -> Result<Response<v1::RestoreSecretsResponse>, Status> {
         let context = request_context(&request, &[])?;
-        let (contents, RestoreOptions { only, .. }) = read(request, |file, key| {
-            backup::open(file, key).map_err(|error| errors::of_backup(&error))
+        let (contents, RestoreOptions { only, .. }) = read_upload(request, |file, key| {
+            backup::open(file, key).map_err(|error| errors::backup_status(&error))
         })
         .await?;
         if only.len() > BATCH_MAX {
@@ -157,7 +157,7 @@ impl Backup for Daemon {
         let before = view.state.cluster().and_then(|cluster| cluster.backups.schedule.clone());
         let v1::ScheduleBackupsRequest { every_secs, keep, recipients, dir, dry_run } =
             request.into_inner();
-        let schedule = ScheduleChange { every_secs, keep, recipients, dir }.of(before);
+        let schedule = ScheduleChange { every_secs, keep, recipients, dir }.apply_to(before);
         let schedule = schedule.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some(schedule) = &schedule {
             let lock = Lock::new(&schedule.recipients, &Zeroizing::new(Vec::new()));
@@ -190,7 +190,7 @@ fn to_message(header: &Header) -> v1::BackupHeader {
 
 /// Runs `process` on an uploaded backup, using the key in its first chunk. Returns the result and
 /// the options from the request.
-async fn read<T: Send + 'static>(
+async fn read_upload<T: Send + 'static>(
     request: Request<Streaming<v1::BackupPiece>>,
     process: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
 ) -> Result<(T, RestoreOptions), Status> {
@@ -209,7 +209,7 @@ async fn read<T: Send + 'static>(
     drop((identity, passphrase));
     let permit = permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
     let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let file = FromPeer { waiting: receiver, piece: data, at: 0 };
+    let file = FromPeer { receiver, piece: data, offset: 0 };
     let task = spawn_blocking(move || {
         let _permit = permit;
         process(file, key)
@@ -239,7 +239,8 @@ async fn read<T: Send + 'static>(
 }
 
 async fn next(chunks: &mut Streaming<v1::BackupPiece>) -> Result<Option<v1::BackupPiece>, Status> {
-    let timeout_error = |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
+    let timeout_error =
+        |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
     timeout(PIECE_TIMEOUT, chunks.message()).await.map_err(timeout_error)?
 }
 
@@ -261,23 +262,23 @@ impl Write for ToPeer {
 
 /// A reader for the bytes that the client uploads.
 struct FromPeer {
-    waiting: mpsc::Receiver<io::Result<Vec<u8>>>,
+    receiver: mpsc::Receiver<io::Result<Vec<u8>>>,
     piece: Vec<u8>,
-    at: usize,
+    offset: usize,
 }
 
 impl Read for FromPeer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.piece.len() {
-            match self.waiting.blocking_recv() {
+        while self.offset == self.piece.len() {
+            match self.receiver.blocking_recv() {
                 None => return Ok(0),
-                Some(chunk) => (self.piece, self.at) = (chunk?, 0),
+                Some(chunk) => (self.piece, self.offset) = (chunk?, 0),
             }
         }
-        let rest = &self.piece[self.at..];
+        let rest = &self.piece[self.offset..];
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
-        self.at += count;
+        self.offset += count;
         Ok(count)
     }
 }

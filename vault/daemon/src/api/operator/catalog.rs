@@ -35,7 +35,8 @@ impl v1::catalog_server::Catalog for Daemon {
         let query = request.get_ref();
         let index_of = |state: &State, rights: &Rights| match &query.scope {
             Some(Scope::Service(name)) => {
-                let required = RequiredRight::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
+                let required =
+                    RequiredRight::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
                 rights.require(&required).or_status().map(|()| state.catalog_index())
             }
             Some(Scope::Node(_)) => index_for(Kind::Node)(state, rights),
@@ -83,7 +84,8 @@ fn select(
         Some(Scope::Node(name)) => {
             let node = name.parse().ok().map(CatalogNode::at).or_else(|| state.catalog_node(name));
             let visible = state.visible_instances(rights);
-            let instances: Vec<_> = visible.filter(|instance| Some(&instance.node) == node.as_ref()).collect();
+            let instances: Vec<_> =
+                visible.filter(|instance| Some(&instance.node) == node.as_ref()).collect();
             let node = node.filter(|node| node.id.is_some() || !instances.is_empty());
             (node.into_iter().collect(), instances)
         }

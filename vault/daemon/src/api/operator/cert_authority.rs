@@ -122,7 +122,8 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
         Phase::Reissuing => v1::CertRotationPhase::Reissuing,
     };
     let blockers = state.rotation_blockers(now.secs());
-    let visible = blockers.iter().filter(|blocker| rights.may(Verb::See, Kind::Cert, &blocker.scope));
+    let visible =
+        blockers.iter().filter(|blocker| rights.may(Verb::See, Kind::Cert, &blocker.scope));
     v1::CertAuthorityStatus {
         cas: authority.cas.iter().map(to_message).collect(),
         phase: phase.into(),

@@ -5,7 +5,7 @@ mod timeline;
 
 use coffer_core::cluster::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
-use coffer_core::state::Issued;
+use coffer_core::state::IssuedCertificates;
 use coffer_manager::{CrlRefused, Manager};
 use coffer_pki::crl::CrlError;
 use coffer_pki::issued::{CertificateSummary, Record, Subject};
@@ -66,7 +66,13 @@ impl Certificates for Daemon {
         let count = issued.count();
         let head = issued.head().0.to_vec();
         let index = view.state.index();
-        Ok(Response::new(v1::VerifyCertificateLogResponse { first, count, head, broken: problem, index }))
+        Ok(Response::new(v1::VerifyCertificateLogResponse {
+            first,
+            count,
+            head,
+            broken: problem,
+            index,
+        }))
     }
 
     async fn crl(
@@ -74,14 +80,14 @@ impl Certificates for Daemon {
         _request: Request<v1::CrlRequest>,
     ) -> Result<Response<v1::CrlResponse>, Status> {
         let (manager, view) = self.view().await?;
-        let list = manager.crl(&view).map_err(|error| of_crl(&error))?;
+        let list = manager.crl(&view).map_err(|error| crl_status(&error))?;
         Ok(Response::new(v1::CrlResponse { list, index: view.state.index() }))
     }
 }
 
 fn message(record: &Record, is_cross: bool) -> v1::Certificate {
     let CertificateSummary { subject, certificate, key, not_before_secs, not_after_secs, serial } =
-        &record.facts;
+        &record.summary;
     let nanos = |secs: u64| i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX);
     let (node, kind) = match subject {
         Subject::Unread => (String::new(), v1::CertificateKind::Unknown),
@@ -107,7 +113,7 @@ fn message(record: &Record, is_cross: bool) -> v1::Certificate {
 /// Combines the recent records in the state with older ones from this manager's audit log.
 async fn with_audit<'a>(
     manager: &Manager,
-    issued: &'a Issued,
+    issued: &'a IssuedCertificates,
     is_owner: bool,
 ) -> Result<CertificateLog<'a>, Status> {
     let audit = manager.audit().clone();
@@ -116,7 +122,7 @@ async fn with_audit<'a>(
     Ok(CertificateLog::with_audit(issued, records))
 }
 
-fn of_crl(error: &CrlRefused) -> Status {
+fn crl_status(error: &CrlRefused) -> Status {
     match error {
         CrlRefused::NoCluster | CrlRefused::External | CrlRefused::List(CrlError::RootDates) => {
             Status::failed_precondition(error.to_string())

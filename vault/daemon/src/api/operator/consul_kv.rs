@@ -6,7 +6,7 @@ use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
 use coffer_core::consul_kv::{KeyAction, KeyPrefix, VALUE_BYTES_MAX, key_of, parse_key};
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::name::{Folded, SEGMENT_BYTES_MAX};
-use coffer_core::secret::Versioned;
+use coffer_core::secret::Secret;
 use coffer_core::state::State;
 use coffer_core::state::command::Refusal;
 use coffer_manager::{CallError, Manager};
@@ -102,7 +102,8 @@ async fn get_one(
             *audited.objects.lock() = Vec::from_iter(config.map(|config| config.id));
         }
         rights.require(&required).or_status()?;
-        Ok(config.map_or_else(|| state.key_deletion_index().max(1), |config| config.meta.version_index))
+        Ok(config
+            .map_or_else(|| state.key_deletion_index().max(1), |config| config.meta.version_index))
     };
     let blocking = request.get_ref().blocking;
     let topic = Topic::Key(name.to_string());
@@ -129,7 +130,7 @@ async fn watch<T: Sync>(
     daemon.blocking_view(request, blocking, Topic::Prefix(path.to_string()), index_in).await
 }
 
-fn entry(manager: &Manager, config: &Versioned) -> Result<v1::ConsulEntry, Status> {
+fn entry(manager: &Manager, config: &Secret) -> Result<v1::ConsulEntry, Status> {
     let attributes = config.lifecycle().key;
     Ok(v1::ConsulEntry {
         key: key_of(config).to_owned(),

@@ -45,7 +45,8 @@ impl EventsService for Daemon {
             Some(index) => index,
             None => view.state.index(),
         };
-        let first = events.since(EventCursor::after(after), WAITING_MAX).map_err(gone)?;
+        let first =
+            events.since(EventCursor::after(after), WAITING_MAX).map_err(events_gone_status)?;
         let forgotten_until = events.forgotten_until();
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
@@ -67,7 +68,7 @@ impl EventsService for Daemon {
     }
 }
 
-fn gone(error: EventsGone) -> Status {
+fn events_gone_status(error: EventsGone) -> Status {
     Status::out_of_range(error.to_string())
 }
 
@@ -103,7 +104,7 @@ async fn send(
             Err(error) => {
                 // Report the error before closing the stream, unless the watcher has already
                 // disconnected.
-                watcher.send(Err(gone(error))).await.ok();
+                watcher.send(Err(events_gone_status(error))).await.ok();
                 return;
             }
         };
@@ -120,7 +121,7 @@ fn message(event: Event) -> v1::Event {
         EventAction::Remove => "remove",
     };
     let to_pairs = |change: &Change| {
-        let Change { what: field, old, new } = change.clone();
+        let Change { attribute: field, old, new } = change.clone();
         [(format!("{field}.old"), old), (format!("{field}.new"), new)]
     };
     let changes = event.changes.iter().flat_map(|changes| changes.iter());

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::secret::canary::CanaryResult;
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_core::service::Service;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
@@ -23,7 +23,7 @@ pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 ///
 /// Holders in services that the caller may not see are still counted, but without names. The count
 /// must be complete, because operators disable an old password once it has no holders left.
-pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value: &mut v1::Value) {
+pub(super) fn describe(state: &State, rights: &Rights, object: &Secret, value: &mut v1::Secret) {
     let holdings = state.holdings(object);
     let can_see = |service: &str| rights.may(Verb::See, Kind::Service, service);
     let mut holders: BTreeMap<(u32, &str), v1::Holder> = BTreeMap::new();
@@ -42,11 +42,13 @@ pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value
             HolderKind::Unit => &mut holder.units,
         } += 1;
     }
-    let lagging = holdings.iter().filter_map(|holding| lagging(state, holding, can_see(&holding.service)));
+    let lagging =
+        holdings.iter().filter_map(|holding| lagging(state, holding, can_see(&holding.service)));
     let failed = state.readers_of(object.id).filter_map(|service| {
         let name = service.spec.name.as_str();
         let reason = state.restart_failure(name)?;
-        let (name, reason) = if can_see(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
+        let (name, reason) =
+            if can_see(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
         let holder = format!("volume {name}");
         let reason = Lag::RestartFailed(reason).to_string();
         Some(v1::LaggingHolder { version: 0, holder, reason, has_failed: true })
@@ -65,13 +67,15 @@ pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value
 fn lagging(state: &State, holding: &Holding, is_visible: bool) -> Option<v1::LaggingHolder> {
     let Holding { version, kind, name, node, lag, .. } = holding;
     let (holder, reason) = match lag.as_ref()? {
-        lag if is_visible => (format!("{kind} {name} on {}", state.node_name(*node)), lag.to_string()),
+        lag if is_visible => {
+            (format!("{kind} {name} on {}", state.node_name(*node)), lag.to_string())
+        }
         _ => (format!("a {kind}"), "it belongs to a service that you may not see".to_owned()),
     };
     Some(v1::LaggingHolder { version: *version, holder, reason, has_failed: false })
 }
 
-fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Canary> {
+fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary> {
     if let Some(version) = object.canary_version() {
         return Some(v1::Canary { version, state: "running".to_owned(), ..v1::Canary::default() });
     }
@@ -115,7 +119,8 @@ pub(super) fn held_versions(
 pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::VolumeStatus {
     let name = service.spec.name.as_str();
     let running = state.nodes_running(service);
-    let is_unserved = |node: &&_| !state.volume_report(**node).is_some_and(|report| report.serves_docker);
+    let is_unserved =
+        |node: &&_| !state.volume_report(**node).is_some_and(|report| report.serves_docker);
     let unserved: BTreeSet<_> =
         running.iter().filter(is_unserved).map(|node| state.node_name(*node)).collect();
     let nodes = state.volume_uses(name).map(|(node, _)| node).chain(running).collect();
@@ -127,9 +132,9 @@ pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::V
     };
     let mut versions = 0;
     let uses = state.volume_uses(name);
-    for (node, published, consumer) in
-        uses.flat_map(|(node, usage)| usage.consumers.iter().map(move |consumer| (node, &usage.shown, consumer)))
-    {
+    for (node, published, consumer) in uses.flat_map(|(node, usage)| {
+        usage.consumers.iter().map(move |consumer| (node, &usage.shown, consumer))
+    }) {
         versions += consumer.held.len();
         if status.consumers.len() >= CONSUMERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
             status

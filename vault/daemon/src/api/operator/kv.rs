@@ -8,7 +8,7 @@ use coffer_core::kv::{self, Folder, KEYS_MAX, Key, KvAction, Mark, Origin, Rules
 use coffer_core::labels::Labels;
 use coffer_core::name::{PATH_BYTES_MAX, SecretName};
 use coffer_core::secret::lifecycle::{VersionStatus, WriteRules};
-use coffer_core::secret::{Class, VersionLimit, Versioned, fields};
+use coffer_core::secret::{Class, Secret, VersionLimit, fields};
 use coffer_core::state::State;
 use coffer_core::state::command::Refusal;
 use coffer_core::time::Timestamp;
@@ -18,7 +18,7 @@ use coffer_raft::Freshness;
 use tonic::{Request, Response, Status};
 
 use crate::api::convert::{self, Denied, nanos, request_context};
-use crate::api::errors::{OrStatus as _, of_refusal};
+use crate::api::errors::{OrStatus as _, refusal_status};
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
@@ -53,7 +53,7 @@ impl v1::kv_server::Kv for Daemon {
                 break;
             };
             if attempt == READ_ATTEMPTS {
-                return Err(of_refusal(&Refusal::NumberTaken));
+                return Err(refusal_status(&Refusal::NumberTaken));
             }
             let state = Box::pin(manager.read()).await?.state;
             result = Box::pin(read(&manager, &context, &state, &rights, &name, number)).await;
@@ -74,8 +74,9 @@ impl v1::kv_server::Kv for Daemon {
             KvChange::Applied(changed) => changed,
             KvChange::Skipped(state) => {
                 let secret = state.secrets().by_name(&name.folded());
-                let described = secret.and_then(|secret| describe(&manager, &state, secret, secret.current()));
-                return described.map(Response::new).ok_or_else(|| of_refusal(&missing(&name)));
+                let described =
+                    secret.and_then(|secret| describe(&manager, &state, secret, secret.current()));
+                return described.map(Response::new).ok_or_else(|| refusal_status(&missing(&name)));
             }
         };
         // The write has succeeded, even if its version can no longer be looked up.
@@ -112,7 +113,9 @@ impl v1::kv_server::Kv for Daemon {
                 secret.versions.iter().map(|version| version.number).filter(is_requested).collect();
             Ok((!numbers.is_empty()).then_some(KvAction::Mark(key, mark, numbers)))
         };
-        Ok(done(&self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?))
+        Ok(change_response(
+            &self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?,
+        ))
     }
 
     async fn inspect(&self, request: Request<v1::KvPath>) -> Reply<v1::KvMetadata> {
@@ -122,7 +125,11 @@ impl v1::kv_server::Kv for Daemon {
         let statuses = view.state.version_statuses(secret);
         let now = manager.now().max(view.state.clock());
         let metadata = v1::KvMetadata {
-            oldest: statuses.first().map(|status| status.number).filter(|number| *number > 1).unwrap_or(0),
+            oldest: statuses
+                .first()
+                .map(|status| status.number)
+                .filter(|number| *number > 1)
+                .unwrap_or(0),
             versions: statuses.into_iter().map(|status| version(status, now)).collect(),
             current: secret.current(),
             created_at: nanos(secret.meta.created_at),
@@ -143,8 +150,10 @@ impl v1::kv_server::Kv for Daemon {
         let label_rm = BTreeSet::from_iter(label_rm);
         let name = kv::parse_path(&path).or_status()?;
         let rules = rules_change(settings)?;
-        let labels =
-            labels.map(|message| Labels::parse(message.labels)).transpose().map_err(RequestError::from)?;
+        let labels = labels
+            .map(|message| Labels::parse(message.labels))
+            .transpose()
+            .map_err(RequestError::from)?;
         let prepare = |state: &State, key: Key| {
             let mut labels = labels.clone();
             if merge {
@@ -158,14 +167,18 @@ impl v1::kv_server::Kv for Daemon {
             }
             Ok(Some(KvAction::Configure(key, rules, labels)))
         };
-        Ok(done(&self.manager()?.change_key(context, Verb::Write, &name, prepare).await?))
+        Ok(change_response(
+            &self.manager()?.change_key(context, Verb::Write, &name, prepare).await?,
+        ))
     }
 
     async fn remove(&self, request: Request<v1::KvPath>) -> Reply<v1::ChangeResponse> {
         let context = request_context(&request, &[])?;
         let name = kv::parse_path(&request.get_ref().path).or_status()?;
         let prepare = |_: &State, key: Key| Ok(key.seen.is_some().then_some(KvAction::Remove(key)));
-        Ok(done(&self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?))
+        Ok(change_response(
+            &self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?,
+        ))
     }
 
     async fn list(&self, request: Request<v1::KvListRequest>) -> Reply<v1::KvListResponse> {
@@ -220,7 +233,7 @@ fn find<'a>(
     rights: &Rights,
     verb: Verb,
     name: &SecretName,
-) -> Result<&'a Versioned, Refusal> {
+) -> Result<&'a Secret, Refusal> {
     rights.require(&RequiredRight::new(verb, Kind::Secret, name.shared()))?;
     state.secrets().by_name(&name.folded()).map(AsRef::as_ref).ok_or_else(|| missing(name))
 }
@@ -229,7 +242,7 @@ fn missing(name: &SecretName) -> Refusal {
     Refusal::NotFound { kind: Class::Secret.into(), reference: name.to_string() }
 }
 
-fn done(change: &KvChange) -> Response<v1::ChangeResponse> {
+fn change_response(change: &KvChange) -> Response<v1::ChangeResponse> {
     let index = match change {
         KvChange::Applied(changed) => changed.index,
         KvChange::Skipped(state) => state.index(),
@@ -238,12 +251,7 @@ fn done(change: &KvChange) -> Response<v1::ChangeResponse> {
 }
 
 /// Describes a version without its value.
-fn describe(
-    manager: &Manager,
-    state: &State,
-    secret: &Versioned,
-    number: u32,
-) -> Option<v1::KvValue> {
+fn describe(manager: &Manager, state: &State, secret: &Secret, number: u32) -> Option<v1::KvValue> {
     let now = manager.now().max(state.clock());
     Some(v1::KvValue {
         version: Some(version(state.version_status(secret, number)?, now)),

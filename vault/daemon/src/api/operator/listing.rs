@@ -2,7 +2,7 @@
 
 use coffer_core::access::Rights;
 use coffer_core::name::{Folded, PATH_BYTES_MAX};
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_core::state::State;
 use coffer_core::state::filter::Filters;
 use coffer_manager::Manager;
@@ -26,7 +26,7 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) async fn visit(&mut self, object: &Versioned) {
+    pub(super) async fn visit(&mut self, object: &Secret) {
         self.bytes += OBJECT_BYTES + object.labels.memory_bytes();
         if self.bytes >= STEP_BYTES {
             self.bytes = 0;
@@ -86,7 +86,7 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    async fn matching(&self, filters: &Filters) -> Result<Page<v1::Value>, Status> {
+    async fn matching(&self, filters: &Filters) -> Result<Page<v1::Secret>, Status> {
         let (after, limit) = convert::page(self.request.limit, &self.request.after);
         let table = self.state.of_class(self.class);
         let mut ranges = filters.ranges();
@@ -108,7 +108,7 @@ impl Listing<'_> {
     }
 
     /// Returns a page, in which an empty value holds the slot of each subfolder, and the subfolders.
-    async fn in_folder(&self, folder: &str) -> Result<(Page<v1::Value>, Vec<String>), Status> {
+    async fn in_folder(&self, folder: &str) -> Result<(Page<v1::Secret>, Vec<String>), Status> {
         let after = &self.request.after;
         let (_, limit) = convert::page(self.request.limit, "");
         let mut page = Page::of(limit);
@@ -120,7 +120,7 @@ impl Listing<'_> {
             let object = object.filter(|_| !key.ends_with('/'));
             let was_added = match object {
                 Some(object) => self.push(&mut page, &key, object).await?,
-                None => page.push_taking(&key, v1::Value::default(), OBJECT_BYTES),
+                None => page.push_sized(&key, v1::Secret::default(), OBJECT_BYTES),
             };
             if !was_added {
                 break;
@@ -133,14 +133,15 @@ impl Listing<'_> {
     /// Adds an object to a page. Returns `false` if the page is full.
     async fn push(
         &self,
-        page: &mut Page<v1::Value>,
+        page: &mut Page<v1::Secret>,
         cursor: &str,
-        object: &Versioned,
+        object: &Secret,
     ) -> Result<bool, Status> {
         let mut value = convert::value(self.state, self.rights, self.class, object);
         let current = object.current_version();
         let now = self.manager.now();
-        value.is_unreadable = current.is_none_or(|version| !self.state.is_readable(object, version, now));
+        value.is_unreadable =
+            current.is_none_or(|version| !self.state.is_readable(object, version, now));
         value.current_created_at = current.map_or(0, |version| convert::nanos(version.created_at));
         value.certificate_expires_at =
             self.manager.meters().stored_certificates.expires_at(self.class, object);
@@ -151,6 +152,6 @@ impl Listing<'_> {
             // Let other tasks run between values.
             yield_now().await;
         }
-        Ok(page.push_taking(cursor, value, object.labels.memory_bytes()))
+        Ok(page.push_sized(cursor, value, object.labels.memory_bytes()))
     }
 }

@@ -48,7 +48,8 @@ pub(super) fn address_of(context: &RequestContext) -> Result<IpAddr, Status> {
 /// Builds a challenge from the current time and an HMAC of that time and the key.
 pub(super) fn challenge(key: &KeyDigest, now_secs: u64) -> Vec<u8> {
     let timestamp = now_secs.to_be_bytes();
-    [&timestamp, hmac::sign(&CHALLENGE_KEY, &[&timestamp[..], key.bytes()].concat()).as_ref()].concat()
+    [&timestamp, hmac::sign(&CHALLENGE_KEY, &[&timestamp[..], key.bytes()].concat()).as_ref()]
+        .concat()
 }
 
 fn is_fresh(challenge: &[u8], key: &KeyDigest, now_secs: u64) -> bool {
@@ -73,8 +74,9 @@ pub(super) async fn log_in(
         identity: rights.identity().map_or_else(String::new, |identity| identity.name.to_string()),
         session_until: rights.session().map_or(0, |session| nanos(session.until)),
         docker_ca: client_ca(manager, &view.state),
-        other_addrs: port
-            .map_or_else(Vec::new, |port| others(&view.state, manager, port.addr.port())),
+        other_addrs: port.map_or_else(Vec::new, |port| {
+            other_manager_addrs(&view.state, manager, port.addr.port())
+        }),
     })
 }
 
@@ -98,7 +100,7 @@ async fn create_session(
         let provider = request.provider.as_deref().map(issuer_name_from).transpose()?;
         let code = code.map(|code| manager.code_digest(&code));
         let id = ObjectId::from_entropy(entropy::random());
-        let request = JwtRequest { session: key, wanted: identity.as_ref(), code, id };
+        let request = JwtRequest { session: key, identity: identity.as_ref(), code, id };
         let login_future = manager.log_in_by_jwt(
             context,
             &jwt,
@@ -119,14 +121,18 @@ async fn create_session(
     Ok(manager.log_in(context, key, signer, code.as_ref()).await?)
 }
 
-fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {
+fn other_manager_addrs(state: &State, manager: &Manager, port: u16) -> Vec<String> {
     let others = state.managers().filter(|node| node.id != manager.node_id());
     let addrs = others.filter_map(|node| node.addr.parse::<SocketAddr>().ok());
     addrs.map(|addr| SocketAddr::new(addr.ip(), port).to_string()).collect()
 }
 
 /// Returns the address at which users reach this manager, unless the caller specified one.
-pub(super) fn addr_of(manager: &Manager, state: &State, requested: String) -> Result<String, Status> {
+pub(super) fn addr_of(
+    manager: &Manager,
+    state: &State,
+    requested: String,
+) -> Result<String, Status> {
     if !requested.is_empty() {
         let invalid_addr = || Status::invalid_argument("expected the address as HOST:PORT");
         return login::is_addr(&requested).then_some(requested).ok_or_else(invalid_addr);

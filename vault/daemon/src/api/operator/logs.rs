@@ -121,7 +121,9 @@ fn managers_to_query(
     let is_worker = |id: &NodeId| state.node(*id).is_some_and(|node| node.role == Role::Worker);
     let has_workers = task_nodes.iter().any(is_worker);
     let is_needed = |node: &&Arc<Node>| {
-        follow || task_nodes.contains(&node.id) || has_workers && leader.is_some() && leader == node.raft_id
+        follow
+            || task_nodes.contains(&node.id)
+            || has_workers && leader.is_some() && leader == node.raft_id
     };
     state.managers().filter(|node| node.id != local_id).filter(is_needed).cloned().collect()
 }
@@ -191,7 +193,7 @@ async fn stream_local(
     range: Range,
     chunks: Sender,
 ) -> BTreeSet<String> {
-    let OutputSources { manager, own: local, broker } = &output;
+    let OutputSources { manager, local, broker } = &output;
     let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let tasks = || {
         let view = manager.consensus().view();
@@ -259,15 +261,15 @@ async fn workers(
             return BTreeSet::new();
         }
         let mut missing = BTreeSet::new();
-        for ((node, since), tasks) in requests.unasked(&view.state, service) {
+        for ((node, since), tasks) in requests.unrequested(&view.state, service) {
             let resume_from = since.or_else(|| (!is_leader).then_some(started_at));
             let requested_at = clock::now().nanos();
             let range = resume_from.map_or(range, |since| Range { tail: None, since, ..range });
             let query = LogQuery { tasks: tasks.clone(), range };
             if let Some(receiver) = broker.subscribe(node, query) {
-                requests.asked.extend(&tasks);
+                requests.requested.extend(&tasks);
                 let listener = listen(Arc::clone(manager), receiver, tasks, range, chunks.clone());
-                requests.answers.spawn(listener);
+                requests.responses.spawn(listener);
             } else if let Some(node) = view.state.node(node).filter(|_| is_leader) {
                 missing.insert(node.hostname.clone());
             } else {
@@ -277,9 +279,10 @@ async fn workers(
             }
         }
         if !range.follow {
-            while let Some(joined) = requests.answers.join_next().await {
-                let incomplete = joined.ok().filter(|result| !result.is_whole);
-                let node = incomplete.and_then(|result| view.state.tasks().get(*result.tasks.first()?));
+            while let Some(joined) = requests.responses.join_next().await {
+                let incomplete = joined.ok().filter(|result| !result.is_complete);
+                let node =
+                    incomplete.and_then(|result| view.state.tasks().get(*result.tasks.first()?));
                 let node = node.and_then(|task| view.state.node(task.node));
                 missing.extend(node.map(|node| node.hostname.clone()));
             }
@@ -292,8 +295,8 @@ async fn workers(
             changed = views.wait_for(|view| view.state.workload_index() != seen_index) => {
                 if changed.is_err() { return BTreeSet::new() }
             }
-            Some(joined) = requests.answers.join_next() => {
-                requests.ended(joined.ok(), &manager.consensus().view().state);
+            Some(joined) = requests.responses.join_next() => {
+                requests.handle_result(joined.ok(), &manager.consensus().view().state);
             }
             () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return BTreeSet::new(),
@@ -304,22 +307,22 @@ async fn workers(
 /// The log requests that have been sent to workers.
 #[derive(Default)]
 struct WorkerRequests {
-    asked: BTreeSet<TaskId>,
+    requested: BTreeSet<TaskId>,
     /// The time to resume from, for tasks whose node disconnected.
     since: BTreeMap<TaskId, u64>,
-    answers: JoinSet<WorkerResult>,
+    responses: JoinSet<WorkerResult>,
 }
 
 struct WorkerResult {
     tasks: Vec<TaskId>,
     /// The timestamp of the last line.
     last: u64,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl WorkerRequests {
     /// Returns the worker tasks whose logs have not been requested, grouped by node and start time.
-    fn unasked(
+    fn unrequested(
         &self,
         state: &State,
         service: ServiceId,
@@ -327,7 +330,7 @@ impl WorkerRequests {
         let mut pending: BTreeMap<_, Vec<TaskId>> = BTreeMap::new();
         for task in state.tasks().of_service(service) {
             let is_worker = state.node(task.node).is_some_and(|node| node.role == Role::Worker);
-            if is_worker && !self.asked.contains(&task.id) {
+            if is_worker && !self.requested.contains(&task.id) {
                 let since = self.since.get(&task.id).copied();
                 pending.entry((task.node, since)).or_default().push(task.id);
             }
@@ -337,15 +340,15 @@ impl WorkerRequests {
 
     /// Handles a finished request. If the node disconnected or did not know a task yet, the task is
     /// requested again.
-    fn ended(&mut self, result: Option<WorkerResult>, state: &State) {
+    fn handle_result(&mut self, result: Option<WorkerResult>, state: &State) {
         let has_ended = |task: &&TaskId| {
             let task = state.tasks().get(**task);
             task.is_none_or(|task| task.status.state.has_ended())
         };
-        let is_complete = result.as_ref().is_some_and(|result| result.is_whole);
+        let is_complete = result.as_ref().is_some_and(|result| result.is_complete);
         let tasks = result.iter().flat_map(|result| &result.tasks);
         for task in tasks.filter(|task| !is_complete || !has_ended(task)) {
-            self.asked.remove(task);
+            self.requested.remove(task);
             let last_timestamp = result.as_ref().map_or(0, |result| result.last);
             self.since.insert(*task, last_timestamp.saturating_add(1));
         }
@@ -370,11 +373,15 @@ async fn listen(
                 // Avoid a tight retry loop when the worker has no output.
                 sleep(RETRY_DELAY).await;
             }
-            return WorkerResult { tasks, last: last_timestamp, is_whole: receiver.is_complete() };
+            return WorkerResult {
+                tasks,
+                last: last_timestamp,
+                is_complete: receiver.is_complete(),
+            };
         };
         last_timestamp = last_timestamp.max(line.at_nanos);
         if !send_line(&manager, line, &chunks).await {
-            return WorkerResult { tasks, last: last_timestamp, is_whole: true };
+            return WorkerResult { tasks, last: last_timestamp, is_complete: true };
         }
     }
 }

@@ -90,7 +90,9 @@ impl ChangeTracker {
         match events.since(self.cursor, EVENTS_MAX) {
             Ok((batch, cursor)) if batch.len() < EVENTS_MAX => {
                 let visible = batch.iter().filter(|event| rights.sees(event));
-                self.heartbeat.changed.extend(visible.map(|event| (event.kind.to_string(), event.index)));
+                self.heartbeat
+                    .changed
+                    .extend(visible.map(|event| (event.kind.to_string(), event.index)));
                 self.cursor = cursor;
             }
             Ok(_) | Err(_) => {
@@ -99,7 +101,8 @@ impl ChangeTracker {
             }
         }
         let default_name = if rights.is_root() { "root" } else { "" };
-        let identity = rights.identity().map_or(default_name, |identity| identity.name.as_str()).to_owned();
+        let identity =
+            rights.identity().map_or(default_name, |identity| identity.name.as_str()).to_owned();
         v1::MonitorHeartbeat { identity, ..self.heartbeat.clone() }
     }
 }

@@ -17,7 +17,7 @@ use crate::node::{Daemon, NodeChange};
 
 /// Resolves a reference to a node.
 pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Arc<Node>, Status> {
-    view.state.find_node(reference).map_err(|refusal| errors::of_refusal(&refusal))
+    view.state.find_node(reference).map_err(|refusal| errors::refusal_status(&refusal))
 }
 
 impl Nodes for Daemon {
@@ -44,7 +44,7 @@ impl Nodes for Daemon {
             reference = manager.node_id().to_string();
         }
         let node = find(&view, &reference)?;
-        let blocker = manager.role_obstacle(node.id).await;
+        let blocker = manager.role_blocker(node.id).await;
         let role_blocker = blocker.map(|blocker| blocker.to_string()).unwrap_or_default();
         let message = convert::node(node, &manager.consensus().raft_status());
         let response = v1::InspectNodeResponse {
@@ -95,8 +95,10 @@ impl Nodes for Daemon {
         }
         let (manager, view) = self.view().await?;
         let id = find(&view, &reference)?.id;
-        let index =
-            manager.act_for(context, Action::Node(NodeAction::Confirm(id, attributes))).await?.index;
+        let index = manager
+            .act_for(context, Action::Node(NodeAction::Confirm(id, attributes)))
+            .await?
+            .index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
@@ -129,7 +131,7 @@ impl Nodes for Daemon {
         let manager = self.manager()?;
         let reenrolled = manager.reenroll(context, &reference, ttl_secs).await;
         let Reenrolled { node, until_secs, token } =
-            reenrolled.map_err(|error| tokens::of_token(&error))?;
+            reenrolled.map_err(|error| tokens::token_error_status(&error))?;
         let (_, local) = self.cluster().await?;
         let rejoin_deadline = until_secs.saturating_mul(1_000_000_000);
         Ok(Response::new(v1::ReenrollNodeResponse {

@@ -89,8 +89,11 @@ impl Policy for Daemon {
         request: Request<v1::ReachRequest>,
     ) -> Result<Response<v1::ReachResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        let reach =
-            view.state.reach(&name_from(&request.get_ref().subject)?, &rights, manager.now());
+        let reach = view.state.reachable_secrets(
+            &name_from(&request.get_ref().subject)?,
+            &rights,
+            manager.now(),
+        );
         let effects = reach.or_status()?.into_iter().map(effect_to).collect();
         Ok(Response::new(v1::ReachResponse { effects }))
     }

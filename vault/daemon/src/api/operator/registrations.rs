@@ -31,7 +31,7 @@ impl Registrations for Daemon {
         worker_address(spec.address.unwrap_or(agent), Some(agent)).ok_or_else(|| {
             Status::invalid_argument("invalid Address: use one that other machines can reach")
         })?;
-        let ports = view.state.reserved_ports(&self.own_ports());
+        let ports = view.state.reserved_ports(&self.local_ports());
         spec.probes()
             .try_for_each(|probe| probe.require_allowed(agent, &ports))
             .map_err(invalid)?;
@@ -54,8 +54,10 @@ impl Registrations for Daemon {
             None => registration.agent == agent && registration.owner == owner,
         };
         let registrations = view.state.registrations().iter();
-        let serials: Vec<_> =
-            registrations.filter(|registration| registration.spec.id == id && is_selected(registration)).map(|registration| registration.serial).collect();
+        let serials: Vec<_> = registrations
+            .filter(|registration| registration.spec.id == id && is_selected(registration))
+            .map(|registration| registration.serial)
+            .collect();
         drop(view);
         // As in Consul, a program may repeat its own deregistration.
         if serials.is_empty() && node.is_some() {
@@ -78,10 +80,11 @@ impl Registrations for Daemon {
         let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
         let v1::UpdateCheckRequest { id, status } = request.into_inner();
         let status = instance::parse_status(&status).map_err(invalid)?;
-        let registration = view.state.registrations().of_agent(owner.id, agent).find(|registration| {
-            registration.spec.check(&id).is_some_and(|check| check.probe.is_none())
-                && may(&rights, Verb::Register, registration)
-        });
+        let registration =
+            view.state.registrations().of_agent(owner.id, agent).find(|registration| {
+                registration.spec.check(&id).is_some_and(|check| check.probe.is_none())
+                    && may(&rights, Verb::Register, registration)
+            });
         let serial = registration.map(|registration| registration.serial).ok_or_else(|| {
             Status::not_found(format!(
                 "Unknown check ID: {} has no such TTL check at {agent}. Register the service again",
@@ -101,14 +104,16 @@ impl Registrations for Daemon {
         let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
         let registrations = view.state.registrations().of_agent(owner.id, agent);
         let visible = registrations.filter(|registration| may(&rights, Verb::See, registration));
-        let instances = visible.map(|registration| instance::to_message(&registration.spec)).collect();
+        let instances =
+            visible.map(|registration| instance::to_message(&registration.spec)).collect();
         Ok(Response::new(v1::ListRegistrationsResponse { node: agent.to_string(), instances }))
     }
 }
 
 /// Returns the caller's identity, and the source address of its connection.
 fn caller(context: &RequestContext, rights: &Rights) -> Result<(Owner, IpAddr), Status> {
-    let owner = rights.identity().map(|identity| Owner { id: identity.id, name: identity.name.clone() });
+    let owner =
+        rights.identity().map(|identity| Owner { id: identity.id, name: identity.name.clone() });
     let address = context.actor.as_ref().and_then(|actor| Some(actor.address?.to_canonical()));
     owner.zip(address).ok_or_else(|| {
         Status::failed_precondition("instances belong to an identity and an address: use a token")

@@ -49,7 +49,8 @@ impl Requests for Daemon {
         };
         let approvers = view.state.policy().approvers(&grant, manager.now(), APPROVERS_SHOWN);
         let id = ObjectId::from_entropy(entropy::random());
-        let created = propose(&manager, context, &view.state, RequestChange::Open(id, grant)).await?;
+        let created =
+            propose(&manager, context, &view.state, RequestChange::Open(id, grant)).await?;
         let approvers = approvers.iter().map(ToString::to_string).collect();
         Ok(Response::new(v1::CreateAccessResponse { request: Some(created), approvers }))
     }
@@ -65,7 +66,9 @@ impl Requests for Daemon {
         let now = manager.now();
         let mut page = convert::Page::of(limit);
         for access_request in state.policy().requests_for(&rights, after, now) {
-            if !page.push(access_request.id.as_str(), request_to(state, &rights, access_request, now)) {
+            if !page
+                .push(access_request.id.as_str(), request_to(state, &rights, access_request, now))
+            {
                 break;
             }
         }
@@ -95,8 +98,9 @@ impl Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
-        let decided_by = manager.rights(&view.state, &context).identity().map(|identity| identity.name.clone());
-        let change = RequestChange::Close(id, Decision { verdict, by: decided_by });
+        let decided_by =
+            manager.rights(&view.state, &context).identity().map(|identity| identity.name.clone());
+        let change = RequestChange::Close(id, Decision { verdict, decided_by });
         propose(&manager, context, &view.state, change).await.map(Response::new)
     }
 }
@@ -114,11 +118,13 @@ async fn propose(
     let rights = manager.rights(state, &context);
     let now = manager.now();
     let action = Action::Access(change.clone());
-    state.judge(&rights, &action, now).or_status()?;
+    state.authorize(&rights, &action, now).or_status()?;
     let new_policy = state.policy().after(&change, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;
-    let request =
-        new_policy.requests().find(|request| request.id == id).expect("the step created or closed this request");
+    let request = new_policy
+        .requests()
+        .find(|request| request.id == id)
+        .expect("the step created or closed this request");
     Ok(request_to(state, &rights, request, now))
 }
 
@@ -128,10 +134,12 @@ fn request_to(
     request: &AccessRequest,
     now: Timestamp,
 ) -> v1::AccessRequest {
-    let AccessRequest { id, wanted: grant, until, decision, .. } = request;
-    let new_policy = decision.is_none().then(|| state.policy().with_approved(grant, now).ok()).flatten();
-    let effects = new_policy.map(|new_policy| state.effects(&new_policy, [&grant.subject], rights, now));
-    let closed_by = decision.as_ref().and_then(|decision| decision.by.as_ref());
+    let AccessRequest { id, grant, until, decision, .. } = request;
+    let new_policy =
+        decision.is_none().then(|| state.policy().with_approved(grant, now).ok()).flatten();
+    let effects =
+        new_policy.map(|new_policy| state.effects(&new_policy, [&grant.subject], rights, now));
+    let closed_by = decision.as_ref().and_then(|decision| decision.decided_by.as_ref());
     v1::AccessRequest {
         id: id.to_string(),
         binding: Some(binding_to(&grant.binding(now))),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use coffer_core::access::{Kind, Rights, Verb};
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_core::state::{Recipient, RecipientGroup, RecipientStatus, State};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::rollouts_server::Rollouts;
@@ -60,7 +60,7 @@ fn rollout(
     state: &State,
     rights: &Rights,
     class: Class,
-    object: &Versioned,
+    object: &Secret,
     now: Timestamp,
 ) -> v1::Rollout {
     let mut value = convert::value_with_versions(state, rights, class, object, now);
@@ -68,7 +68,9 @@ fn rollout(
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, rights, object);
     let total = tally(groups.iter().map(|(_, group)| group), target);
-    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.recipients.iter().map(urgency).max());
+    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| {
+        group.recipients.iter().map(urgency).max()
+    });
     let share = share(groups.iter().map(|(_, group)| group.recipients.len()).collect());
     let describe = |(name, mut group): (String, RecipientGroup)| {
         let tally = Some(tally([&group], target));
@@ -78,7 +80,11 @@ fn rollout(
         v1::RolloutGroup {
             is_volume: service.is_some_and(|service| service.spec.is_volume()),
             is_removed: is_visible && service.is_none(),
-            recipients: group.recipients.iter().map(|member| recipient(state, member, is_visible)).collect(),
+            recipients: group
+                .recipients
+                .iter()
+                .map(|member| recipient(state, member, is_visible))
+                .collect(),
             name,
             tally,
         }
@@ -92,13 +98,16 @@ fn rollout(
 fn visible_groups(
     state: &State,
     rights: &Rights,
-    object: &Versioned,
+    object: &Secret,
 ) -> Vec<(String, RecipientGroup)> {
     let all_groups = state.recipients(object).into_iter();
     let (mut groups, hidden): (Vec<_>, Vec<_>) =
         all_groups.partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
-    let mut recipients: Vec<_> = hidden.into_iter().flat_map(|(_, group)| group.recipients).collect();
-    recipients.sort_by_key(|recipient| (!recipient.is_canary, recipient.held.first().copied(), recipient.kind));
+    let mut recipients: Vec<_> =
+        hidden.into_iter().flat_map(|(_, group)| group.recipients).collect();
+    recipients.sort_by_key(|recipient| {
+        (!recipient.is_canary, recipient.held.first().copied(), recipient.kind)
+    });
     if !recipients.is_empty() {
         groups.push((String::new(), RecipientGroup { recipients, missing: 0 }));
     }
@@ -163,8 +172,9 @@ fn share(mut sizes: Vec<usize>) -> usize {
 }
 
 fn recipient(state: &State, recipient: &Recipient, is_visible: bool) -> v1::RolloutRecipient {
-    let names =
-        is_visible.then(|| (recipient.name.clone(), state.node_name(recipient.node), recipient.status.to_string()));
+    let names = is_visible.then(|| {
+        (recipient.name.clone(), state.node_name(recipient.node), recipient.status.to_string())
+    });
     let (name, node_hostname, reason) = names.unwrap_or_default();
     v1::RolloutRecipient {
         kind: recipient.kind.to_string(),
@@ -172,7 +182,7 @@ fn recipient(state: &State, recipient: &Recipient, is_visible: bool) -> v1::Roll
         node_hostname,
         reason,
         held: recipient.held.first().copied().unwrap_or(0),
-        wanted: recipient.wanted.unwrap_or(0),
+        desired: recipient.expected.unwrap_or(0),
         also_held: recipient.held.iter().skip(1).copied().collect(),
         is_canary: recipient.is_canary,
         state: state_of(recipient).into(),

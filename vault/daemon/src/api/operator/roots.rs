@@ -2,7 +2,7 @@
 
 use coffer_core::access::Kind;
 use coffer_core::cluster::Cluster;
-use coffer_core::cluster::root::Change;
+use coffer_core::cluster::root::RootChange;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::state::State;
@@ -41,10 +41,10 @@ impl Roots for Daemon {
         let key = Zeroizing::new(key?);
         let context = context?;
         let external =
-            parse_external_cas(&request.external).map_err(|error| of_supplied_root(&error))?;
+            parse_external_cas(&request.external).map_err(|error| supplied_root_status(&error))?;
         let supplied = SuppliedRoot::parse(request.certificate, key, !external.is_empty());
         let options = RootRotationOptions {
-            brought: supplied.map_err(|error| of_supplied_root(&error))?,
+            supplied: supplied.map_err(|error| supplied_root_status(&error))?,
             external,
             lifetime_secs: request.lifetime_secs,
             is_for_all: request.for_all,
@@ -53,11 +53,11 @@ impl Roots for Daemon {
         let manager = self.manager()?;
         let mut demoted = Vec::new();
         if options.is_compromised {
-            manager.check_rotation(&options).await.map_err(|error| of_root(&error))?;
+            manager.check_rotation(&options).await.map_err(|error| root_error_status(&error))?;
             demoted = self.demote_silent_voters(&context).await?;
         }
         let result = manager.rotate_root(context, &options).await;
-        let rotation = result.map_err(|error| of_root(&error))?;
+        let rotation = result.map_err(|error| root_error_status(&error))?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(v1::RotateRootResponse { rotation, index, demoted }))
     }
@@ -98,9 +98,10 @@ impl Roots for Daemon {
     ) -> Result<Response<v1::SignByResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
         let external = parse_external_cas(&request.get_ref().external);
-        let external = external.map_err(|error| of_supplied_root(&error))?;
+        let external = external.map_err(|error| supplied_root_status(&error))?;
         let manager = self.manager()?;
-        let changed = manager.sign_by(context, external).await.map_err(|error| of_root(&error))?;
+        let changed =
+            manager.sign_by(context, external).await.map_err(|error| root_error_status(&error))?;
         Ok(Response::new(v1::SignByResponse { index: changed.index }))
     }
 }
@@ -127,14 +128,14 @@ fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, St
     })
 }
 
-fn of_supplied_root(error: &SuppliedRootError) -> Status {
+fn supplied_root_status(error: &SuppliedRootError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
 fn rotation(
     state: &State,
     cluster: &Cluster,
-    change: &Change,
+    change: &RootChange,
     outlook: &RotationOutlook<NodeId>,
 ) -> v1::RootRotation {
     let rotation = &change.rotation;
@@ -156,15 +157,15 @@ fn rotation(
         nodes: count(outlook.counted),
         certified: count(outlook.certified),
         trusting: count(outlook.trusting),
-        stale: named(state, outlook.stale.iter()),
-        missing: named(state, outlook.missing.iter().take(MISSING_SHOWN_MAX)),
+        stale: root_nodes(state, outlook.stale.iter()),
+        missing: root_nodes(state, outlook.missing.iter().take(MISSING_SHOWN_MAX)),
         is_aborted,
         is_compromised: rotation.mode == RotationMode::Compromised,
         lacks_cross_signature: change.link.is_empty(),
     }
 }
 
-fn named<'a>(state: &State, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<v1::RootNode> {
+fn root_nodes<'a>(state: &State, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<v1::RootNode> {
     nodes.filter_map(|id| state.node(*id)).map(|node| root_node(node)).collect()
 }
 
@@ -172,7 +173,7 @@ fn root_node(node: &Node) -> v1::RootNode {
     v1::RootNode { id: node.id.to_string(), hostname: node.hostname.clone() }
 }
 
-fn of_root(error: &RootError) -> Status {
+fn root_error_status(error: &RootError) -> Status {
     match error {
         RootError::Lifetime { .. } | RootError::Import(_) => {
             let mut message = error.to_string();
@@ -191,7 +192,7 @@ fn of_root(error: &RootError) -> Status {
             "there must be at least one valid, reachable external CA corresponding to the CA certificate: {error}"
         )),
         RootError::Cross(_) => Status::failed_precondition(error.to_string()),
-        RootError::Call(error) => errors::of_manager_call(error),
+        RootError::Call(error) => errors::call_error_status(error),
         RootError::Key(_) | RootError::Root(_) | RootError::Issue(_) | RootError::Value(_) => {
             Status::internal(error.to_string())
         }

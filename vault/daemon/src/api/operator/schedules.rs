@@ -67,7 +67,9 @@ pub(super) fn untested(manager: &Manager, objects: &[ObjectId]) -> Vec<String> {
     manager.consensus().with_state(|state| {
         let secrets = objects.iter().filter_map(|id| state.secrets().get(*id));
         secrets
-            .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.schedule.job.is_some()))
+            .filter(|secret| {
+                secret.rotation().is_some_and(|rotation| rotation.schedule.job.is_some())
+            })
             .map(|secret| secret.name.to_string())
             .collect()
     })
@@ -78,7 +80,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
     let schedule = &rotation.schedule;
     let job = schedule.job.as_ref().map(ServiceName::as_str);
     let job = job.map(|job| if rights.may(Verb::See, Kind::Service, job) { job } else { HIDDEN });
-    let problem = rotation.trouble.as_ref().map(|problem| rights.reason_of(problem));
+    let problem = rotation.failure.as_ref().map(|problem| rights.reason_of(problem));
     v1::RotationStatus {
         every_secs: schedule.every_secs,
         job: job.unwrap_or_default().to_owned(),
@@ -94,6 +96,6 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
         next_at: nanos(rotation.next_at),
         failures: rotation.failures,
         retry_at: rotation.retry_at.map_or(0, nanos),
-        trouble: problem.unwrap_or_default().to_owned(),
+        problem: problem.unwrap_or_default().to_owned(),
     }
 }

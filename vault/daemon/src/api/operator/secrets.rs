@@ -8,7 +8,7 @@ use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::SecretName;
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::rotation::RotationChange;
-use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned, fields};
+use coffer_core::secret::{Class, Secret, VersionLabel, VersionLimit, VersionRef, fields};
 use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::{State, Transfer};
 use coffer_core::template;
@@ -20,7 +20,7 @@ use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::{holders, schedules, transfer, trash};
-use crate::api::convert::{self, Denied, needed, request_context};
+use crate::api::convert::{self, Denied, request_context, required_field};
 use crate::api::errors::OrStatus as _;
 use crate::api::expiry;
 use crate::api::request_error::RequestError;
@@ -67,7 +67,7 @@ pub(in crate::api) async fn create_secrets(
         let v1::NewValue { spec, value, version_limit, is_object, expiry } = value;
         // Wrap the value first, so that it is wiped on every path.
         let value = Plaintext::new(value);
-        let spec = needed("spec", spec)?;
+        let spec = required_field("spec", spec)?;
         let is_template = template::is_template_driver(&spec.template_driver)?;
         let driver = driver_of(&spec)?;
         let (name, labels) = convert::value_spec(spec)?;
@@ -140,7 +140,7 @@ fn writable<'a>(
     rights: &Rights,
     class: Class,
     reference: &str,
-) -> Result<&'a Versioned, Status> {
+) -> Result<&'a Secret, Status> {
     let object = rights.find_secret(state, class, reference).or_status()?;
     rights.require(&RequiredRight::new(Verb::Write, class, object.name.shared())).or_status()?;
     Ok(object)
@@ -169,7 +169,8 @@ fn audit_requested<'a>(
 ) {
     let (Ok(manager), Some(audited)) = (daemon.manager(), &context.audited) else { return };
     *audited.objects.lock() = manager.consensus().with_state(|state| {
-        let objects = references.filter_map(|reference| Rights::root().find_secret(state, class, reference).ok());
+        let objects = references
+            .filter_map(|reference| Rights::root().find_secret(state, class, reference).ok());
         objects.map(|object| object.id).collect()
     });
 }
@@ -282,7 +283,8 @@ pub(in crate::api) async fn rotate_secrets(
         }
     }
     let canary_count = u8::try_from(canary).unwrap_or(u8::MAX);
-    let readers = if keep_pending || canary_count > 0 { Readers::First(canary_count) } else { Readers::All };
+    let readers =
+        if keep_pending || canary_count > 0 { Readers::First(canary_count) } else { Readers::All };
     let versions: Result<Vec<_>, _> =
         versions.into_iter().map(|version| parse_version(class, version)).collect();
     let label = (!label.is_empty()).then(|| VersionLabel::parse_custom(&label)).transpose();
@@ -340,7 +342,7 @@ fn rotate_response(
 fn is_change(
     manager: &Manager,
     class: Class,
-    object: &Versioned,
+    object: &Secret,
     next: &NextVersion,
     is_patch: bool,
 ) -> Result<bool, Status> {
@@ -382,7 +384,8 @@ pub(in crate::api) async fn rollback_secrets(
     let manager = daemon.manager()?;
     let Changed { index, objects, rolled_back, .. } =
         manager.rollback_secrets(context, class, &references).await?;
-    let to_step = |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
+    let to_step =
+        |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
     let steps = rolled_back.into_iter().map(to_step).collect();
     Ok(convert::response_for_objects(v1::RollbackSecretsResponse { index, steps }, objects))
 }

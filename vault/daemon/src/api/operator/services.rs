@@ -77,7 +77,7 @@ impl Services for Daemon {
         let is_listed = |is_volume| request.with_volumes || is_volume == request.only_volumes;
         for service in services.filter(|service| is_listed(service.spec.is_volume())) {
             let message = specs::service(&view.state, &rights, service);
-            if !page.push_taking(service.spec.name.as_str(), message, service.memory_bytes()) {
+            if !page.push_sized(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
             }
         }
@@ -151,7 +151,11 @@ impl Services for Daemon {
                 volume,
             })
         });
-        Ok(convert::response_for_named_object(changes, service.id.object(), service.spec.name.as_str()))
+        Ok(convert::response_for_named_object(
+            changes,
+            service.id.object(),
+            service.spec.name.as_str(),
+        ))
     }
 
     async fn update_service(

@@ -40,7 +40,8 @@ impl Sessions for Daemon {
                 let jwt = Zeroizing::new(jwt);
                 let subject = (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
                 let id = ObjectId::from_entropy(entropy::random());
-                let request = JwtRequest { session: key, wanted: subject.as_ref(), code: None, id };
+                let request =
+                    JwtRequest { session: key, identity: subject.as_ref(), code: None, id };
                 let limit = RateLimitKind::JwtLogins;
                 Box::pin(manager.log_in_by_jwt(context, jwt.trim(), None, &request, limit)).await?
             }
@@ -64,7 +65,7 @@ impl Sessions for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let request = request.into_inner();
-        let parent = own_session(&rights)?.key;
+        let parent = caller_session(&rights)?.key;
         rights.require_same_policies(&request.policies).or_status()?;
         if !request.display_name.is_empty() {
             context.note(&format!("name={}", quoted(&request.display_name)));
@@ -83,7 +84,7 @@ impl Sessions for Daemon {
     async fn renew(&self, request: Request<v1::RenewSessionRequest>) -> SessionResponse {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
-        let session = own_session(&rights)?;
+        let session = caller_session(&rights)?;
         if session.is_access_token() {
             return describe(&rights, manager.now()).map(Response::new);
         }
@@ -105,7 +106,7 @@ impl Sessions for Daemon {
             rights = view.state.policy().rights_of_key(&key, manager.now());
             rights.session().filter(|session| manager.now() < session.until)
         } else {
-            Some(own_session(&rights)?)
+            Some(caller_session(&rights)?)
         };
         let Some(session) = session else {
             return Ok(Response::new(v1::AccessChanged { index: view.state.index() }));
@@ -123,7 +124,7 @@ fn generate() -> (AccessToken, KeyDigest) {
     (token, key)
 }
 
-fn own_session(rights: &Rights) -> Result<&Session, Status> {
+fn caller_session(rights: &Rights) -> Result<&Session, Status> {
     rights.require_login().or_status()?;
     rights.session().ok_or_else(|| {
         Status::invalid_argument(
@@ -153,7 +154,7 @@ fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status
         return rights.require_login().or_status().map(|()| caller);
     };
     let lease = session.lease;
-    let kind = match session.by {
+    let kind = match session.origin {
         _ if session.is_access_token() => v1::SessionKind::AccessToken,
         _ if lease.is_some_and(|lease| lease.parent.is_some()) => v1::SessionKind::Child,
         SessionOrigin::Jwt(_) => v1::SessionKind::JwtLogin,

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use coffer_core::access::{Kind, Rights, Verb};
-use coffer_core::schedule::{JobProgress, obstacle, wanted_tasks};
+use coffer_core::schedule::{JobProgress, desired_tasks, placement_blocker};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
 use coffer_core::state::State;
 use coffer_proto::{spec, v1};
 use coffer_service_spec::message;
 
-use crate::api::convert::{HIDDEN, nanos, needed};
+use crate::api::convert::{HIDDEN, nanos, required_field};
 use crate::api::request_error::RequestError;
 
 pub(super) fn spec_from(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
-    Ok(message::spec_from(needed("spec", spec)?)?)
+    Ok(message::spec_from(required_field("spec", spec)?)?)
 }
 
 pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::Service {
@@ -34,13 +34,13 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
         running_tasks: u64::try_from(running).unwrap_or(u64::MAX),
         previous: service.previous.as_deref().map(spec_to),
         update: service.update.as_ref().map(message::status_to),
-        desired_tasks: job.map_or_else(|| wanted_tasks(state, service), |job| job.wanted),
+        desired_tasks: job.map_or_else(|| desired_tasks(state, service), |job| job.desired),
         job: job.map(|JobProgress { completed, failed, .. }| v1::JobRun {
             iteration: service.spec_index,
             completed,
             failed,
         }),
-        obstacle: obstacle(state, service).unwrap_or_default(),
+        blocker: placement_blocker(state, service).unwrap_or_default(),
     }
 }
 

@@ -6,7 +6,7 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::backups::Backups;
 use coffer_core::cluster::clocks::ClockOffset;
-use coffer_core::health::expired_here;
+use coffer_core::health::local_expiry_warning;
 use coffer_core::health::unlock::locked_warnings;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::state::State;
@@ -38,16 +38,16 @@ pub(in crate::api) async fn worker_status(
     worker: &Worker,
     expired: &[String],
 ) -> v1::StatusResponse {
-    let can_read = worker.seen().through.is_some() && worker.can_read().await;
+    let can_read = worker.session_status().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
         hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
         urgent: true,
         id: "no-majority".to_owned(),
     };
-    let manager_peer = worker.seen().through;
+    let manager_peer = worker.session_status().through;
     let no_majority = (manager_peer.is_some() && !can_read).then_some(no_majority);
-    let warnings = no_majority.into_iter().chain(expired_here(expired).map(warning));
+    let warnings = no_majority.into_iter().chain(local_expiry_warning(expired).map(warning));
     v1::StatusResponse {
         cluster_id: worker.membership().cluster.to_string(),
         node_id: worker.node_id().to_string(),
@@ -63,13 +63,18 @@ pub(in crate::api) async fn worker_status(
 
 /// Converts a warning to its API message.
 pub(in crate::api) fn warning(warning: Warning) -> v1::Warning {
-    v1::Warning { text: warning.text, hint: warning.hint, urgent: warning.is_urgent, id: warning.topic.id }
+    v1::Warning {
+        text: warning.text,
+        hint: warning.hint,
+        urgent: warning.is_urgent,
+        id: warning.topic.id,
+    }
 }
 
 /// Returns the cluster status as seen from a serving manager.
 pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusResponse {
     let manager = &*reader.manager;
-    let ClusterHealth { view, standing: raft_status, managers, mut facts } =
+    let ClusterHealth { view, raft_status, managers, mut facts } =
         ClusterHealth::collect(manager).await;
     let state = &view.state;
     let rights = reader.rights_in(&view.state);
@@ -88,7 +93,9 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         cluster_id: manager.membership().cluster.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         term: raft_status.term,
-        leader_id: raft_status.leader_member().map_or_else(String::new, |member| member.node_id.clone()),
+        leader_id: raft_status
+            .leader_member()
+            .map_or_else(String::new, |member| member.node_id.clone()),
         applied: raft_status.applied_index,
         last: facts.last_index,
         snapshot: raft_status.snapshot_index,

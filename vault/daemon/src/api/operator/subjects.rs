@@ -45,7 +45,8 @@ pub(super) fn token_to(token: &Token) -> v1::AccessToken {
 
 /// Looks up one of an identity's tokens by ID.
 pub(super) fn token_from(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
-    let tokens = state.policy().identity(name.as_str()).into_iter().flat_map(|identity| &identity.tokens);
+    let tokens =
+        state.policy().identity(name.as_str()).into_iter().flat_map(|identity| &identity.tokens);
     // A missing token is reported later, after the caller's permission has been checked.
     let digest = tokens.map(|token| token.digest).find(|digest| digest.to_string() == id);
     digest.unwrap_or(TokenDigest([0; 32]))
@@ -87,7 +88,11 @@ pub(super) fn binding_to(binding: &Binding) -> v1::Binding {
 }
 
 /// Parses a permission to check. An empty name means all names.
-pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<RequiredRight, Status> {
+pub(super) fn parse_required_right(
+    verb: &str,
+    kind: &str,
+    name: &str,
+) -> Result<RequiredRight, Status> {
     let verb = Verb::parse(verb).map_err(invalid)?;
     let kind = Kind::parse(kind).map_err(invalid)?;
     if Role::with(verb, kind).next().is_none() {
@@ -145,8 +150,9 @@ pub(super) fn subject_to(
     name: &SubjectName,
     now: Timestamp,
 ) -> Option<v1::Subject> {
-    let is_visible =
-        |binding: &&Binding| now < binding.until && rights.may(Verb::See, Kind::Access, binding.names.as_str());
+    let is_visible = |binding: &&Binding| {
+        now < binding.until && rights.may(Verb::See, Kind::Access, binding.names.as_str())
+    };
     let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_visible);
     let identity = state.policy().identity(name.as_str());
     let subject = v1::Subject {

@@ -87,14 +87,15 @@ impl Swarm for Daemon {
             return Err(Status::invalid_argument(KEEPS_SETTINGS));
         }
         if dry_run {
-            let preview = self.preview_force().await.map_err(|error| errors::of_force(&error))?;
-            let recoverable = Some(remains_of(preview));
+            let preview =
+                self.preview_force().await.map_err(|error| errors::force_status(&error))?;
+            let recoverable = Some(recoverable_state(preview));
             return Ok(Response::new(InitResponse { recoverable, ..InitResponse::default() }));
         }
         if force_new_cluster {
-            self.require_listener(&listen_addr).map_err(|error| errors::of_init(&error))?;
+            self.require_listener(&listen_addr).map_err(|error| errors::init_status(&error))?;
             let recoverable = Box::pin(self.force_new_cluster()).await;
-            let recoverable = recoverable.map_err(|error| errors::of_force(&error))?;
+            let recoverable = recoverable.map_err(|error| errors::force_status(&error))?;
             let manager = self.manager()?;
             let tokens = self.join_tokens().await?;
             let recoverable = Some(RecoverableState {
@@ -115,7 +116,7 @@ impl Swarm for Daemon {
         }
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let created = self.init(addresses, autolock, settings).await;
-        let created = created.map_err(|error| errors::of_init(&error))?;
+        let created = created.map_err(|error| errors::init_status(&error))?;
         enable(volumes);
         Ok(Response::new(InitResponse {
             node_id: created.node_id.to_string(),
@@ -137,7 +138,7 @@ impl Swarm for Daemon {
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
         let joined = self.join(remote, token, availability, addresses).await;
-        let (role, is_done) = joined.map_err(|error| errors::of_init(&error))?;
+        let (role, is_done) = joined.map_err(|error| errors::init_status(&error))?;
         enable(volumes);
         let is_done = is_done || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
@@ -159,7 +160,7 @@ impl Swarm for Daemon {
         let is_owner = convert::is_owner(&request);
         let is_forced = request.into_inner().force;
         let result = self.leave(is_forced, is_owner).await;
-        let is_removed = result.map_err(|error| errors::of_leave(&error))?;
+        let is_removed = result.map_err(|error| errors::leave_status(&error))?;
         Ok(Response::new(LeaveResponse { is_still_listed: !is_removed }))
     }
 
@@ -178,7 +179,7 @@ impl Swarm for Daemon {
             return would_change(&manager, &context, root_action).await;
         }
         let rotated = manager.rotate_token(context, role).await;
-        rotated.map_err(|error| crate::api::cluster::ca::of_admit(&error))?;
+        rotated.map_err(|error| crate::api::cluster::ca::admit_status(&error))?;
         Swarm::join_tokens(self, request.map(|_| JoinTokensRequest {})).await
     }
 
@@ -278,7 +279,7 @@ impl Swarm for Daemon {
             Some(is_on) => manager.set_autolock(context, is_on).await,
             None => Ok(None),
         };
-        let new_key = new_key.map_err(|error| errors::of_locking(&error))?;
+        let new_key = new_key.map_err(|error| errors::locking_status(&error))?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(UpdateSwarmResponse {
             pending_key: new_key.as_ref().map(pending_key),
@@ -307,11 +308,12 @@ impl Swarm for Daemon {
         }
         if rotate {
             let rotated = manager.rotate_unlock_key(context).await;
-            rotated.map_err(|error| errors::of_locking(&error))?;
+            rotated.map_err(|error| errors::locking_status(&error))?;
         }
         let freshness = if rotate { Freshness::Newest } else { read_consistency::of(&request) };
         let keys = manager.unlock_keys(freshness).await;
-        let UnlockKeys { active, pending } = keys.map_err(|error| errors::of_locking(&error))?;
+        let UnlockKeys { active, pending } =
+            keys.map_err(|error| errors::locking_status(&error))?;
         Ok(Response::new(UnlockKeyResponse {
             unlock_key: active.map_or_else(String::new, |active| active.key.to_text().to_string()),
             pending_key: pending.as_ref().map(pending_key),
@@ -325,7 +327,7 @@ impl Swarm for Daemon {
         let manager = self.manager()?;
         let context = convert::request_context(&request, &[])?;
         let activated = manager.activate_unlock_key(context, request.get_ref().version).await;
-        activated.map_err(|error| errors::of_locking(&error))?;
+        activated.map_err(|error| errors::locking_status(&error))?;
         Ok(Response::new(ActivateUnlockKeyResponse {}))
     }
 
@@ -335,7 +337,7 @@ impl Swarm for Daemon {
     ) -> Result<Response<UnlockResponse>, Status> {
         let user = convert::user_unless_owner(&request);
         let text = Zeroizing::new(request.into_inner().unlock_key);
-        self.unlock(text, user).await.map_err(|error| errors::of_unlock(&error))?;
+        self.unlock(text, user).await.map_err(|error| errors::unlock_status(&error))?;
         Ok(Response::new(UnlockResponse {}))
     }
 
@@ -353,7 +355,7 @@ impl Swarm for Daemon {
         let manager = self.manager()?;
         let progress = Box::pin(manager.wait_for_disks()).await;
         let LockProgress { unconfirmed, unenrolled } =
-            progress.map_err(|error| errors::of_locking(&error))?;
+            progress.map_err(|error| errors::locking_status(&error))?;
         let old_audit = manager.locking().has_older_keys();
         Ok(Response::new(AwaitLockResponse { old_audit, unconfirmed, unenrolled }))
     }
@@ -449,7 +451,7 @@ fn parse_first_settings(
     }
 }
 
-fn remains_of(preview: ForcePreview) -> RecoverableState {
+fn recoverable_state(preview: ForcePreview) -> RecoverableState {
     let ForcePreview { term, last_index, at: timestamp, others } = preview;
     let probed = others.into_iter().map(|manager| {
         let ProbedManager { node_id, hostname, addr, is_reachable, has_unknown_key } = manager;
@@ -466,7 +468,7 @@ fn remains_of(preview: ForcePreview) -> RecoverableState {
 
 fn key_status(manager: &Manager, view: &View) -> KeyStatus {
     let state = &view.state;
-    let newest = state.wanted_epoch().max(state.epoch());
+    let newest = state.requested_epoch().max(state.epoch());
     let kept_epochs = state.epochs_kept(manager.keys().ring().epochs());
     KeyStatus {
         epoch: newest.0,
@@ -479,7 +481,8 @@ fn key_status(manager: &Manager, view: &View) -> KeyStatus {
 /// long time for a large store or over a slow link. The node can leave or shut down in the
 /// meantime.
 async fn wait_while_copying(daemon: &Daemon) -> bool {
-    let promotion = daemon.manager().map(|manager| manager.consensus().wait_until_voter(JOIN_TIMEOUT));
+    let promotion =
+        daemon.manager().map(|manager| manager.consensus().wait_until_voter(JOIN_TIMEOUT));
     let Ok(promotion) = promotion else { return false };
     timeout(JOIN_COPY_TIMEOUT, promotion).await == Ok(true)
 }

@@ -28,7 +28,7 @@ impl Tokens for Daemon {
         let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
         let manager = self.manager()?;
         let created = manager.create_token(context, options).await;
-        let (id, token) = created.map_err(|error| of_token(&error))?;
+        let (id, token) = created.map_err(|error| token_error_status(&error))?;
         let (_, local) = self.cluster().await?;
         let view = manager.consensus().view();
         let listed = view.state.tokens().get(id).map(|token| listed(token, view.state.clock()));
@@ -87,11 +87,11 @@ fn listed(token: &Token, now: Timestamp) -> v1::Token {
     }
 }
 
-pub(in crate::api) fn of_token(error: &TokenRefused) -> Status {
+pub(in crate::api) fn token_error_status(error: &TokenRefused) -> Status {
     match error {
         TokenRefused::Ttl { .. } | TokenRefused::Return { .. } | TokenRefused::Uses => {
             Status::invalid_argument(error.to_string())
         }
-        TokenRefused::Call(error) => errors::of_manager_call(error),
+        TokenRefused::Call(error) => errors::call_error_status(error),
     }
 }

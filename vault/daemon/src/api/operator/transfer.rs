@@ -41,14 +41,16 @@ fn gains(
     [from, to]: [&SecretName; 2],
     now: Timestamp,
 ) -> Vec<v1::TransferEffect> {
-    let max_named = if rights.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
+    let max_named =
+        if rights.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
     let gains = state.policy().gains(from, to, now).into_iter();
-    gains.map(|(verbs, subjects)| v1::TransferEffect {
-        verbs: verbs.iter().map(ToString::to_string).collect(),
-        subjects: subjects.iter().take(max_named).map(ToString::to_string).collect(),
-        unnamed: subjects.len().saturating_sub(max_named).try_into().unwrap_or(u64::MAX),
-    })
-    .collect()
+    gains
+        .map(|(verbs, subjects)| v1::TransferEffect {
+            verbs: verbs.iter().map(ToString::to_string).collect(),
+            subjects: subjects.iter().take(max_named).map(ToString::to_string).collect(),
+            unnamed: subjects.len().saturating_sub(max_named).try_into().unwrap_or(u64::MAX),
+        })
+        .collect()
 }
 
 pub(super) async fn apply(

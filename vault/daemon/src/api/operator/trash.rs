@@ -3,7 +3,7 @@
 use coffer_core::access::Kind;
 use coffer_core::name::Folded;
 use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashPosition};
-use coffer_core::secret::{Class, Versioned};
+use coffer_core::secret::{Class, Secret};
 use coffer_core::state::filter::Filters;
 use coffer_proto::v1;
 use tonic::{Request, Response, Status};
@@ -28,7 +28,7 @@ pub(super) async fn list(
     let mut scan = Scan::default();
     let visible = rights.visible(Kind::Secret).into_iter();
     for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
-        let Versioned { id, name, labels, .. } = &deleted.secret;
+        let Secret { id, name, labels, .. } = &deleted.secret;
         scan.visit(&deleted.secret).await;
         if !filters.admit(*id, &name.folded(), labels)
             || !filters.admit_expiry(&deleted.secret, now)
@@ -44,7 +44,7 @@ pub(super) async fn list(
             is_name_taken: state.secrets().by_name(&name.folded()).is_some(),
         };
         let cursor = format!("{} {name}", deleted.index());
-        if !page.push_taking(&cursor, message, labels.memory_bytes()) {
+        if !page.push_sized(&cursor, message, labels.memory_bytes()) {
             break;
         }
     }

@@ -107,8 +107,10 @@ pub(super) fn generate_token() -> AccessToken {
 
 fn new_token(requested: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
     let secret = generate_token();
-    let networks: Result<_, _> = requested.from.iter().map(|network| Network::parse(network)).collect();
-    let until = if requested.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(requested.until) };
+    let networks: Result<_, _> =
+        requested.from.iter().map(|network| Network::parse(network)).collect();
+    let until =
+        if requested.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(requested.until) };
     let digest = TokenDigest(secret.digest());
     let networks = networks.map_err(invalid)?;
     Ok((secret, Token { digest, until, from: networks, used_at: None }))
@@ -122,7 +124,8 @@ pub(super) async fn add_login(
     request: v1::AddLoginRequest,
 ) -> Result<v1::AddLoginResponse, Status> {
     let v1::AddLoginRequest { name, binding, addr, method } = request;
-    let grant = binding.map(|binding| binding_from(Some(v1::Binding { subject: name.clone(), ..binding })));
+    let grant =
+        binding.map(|binding| binding_from(Some(v1::Binding { subject: name.clone(), ..binding })));
     let mut change = IdentityChange { grant: grant.transpose()?, ..change_of(&name)? };
     let mut secret = None;
     match method.ok_or_else(|| invalid("expected a JWT login or a token"))? {

@@ -85,5 +85,6 @@ impl v1::webhook_server::Webhook for Daemon {
 
 fn configured(view: &View) -> Result<(&Arc<Cluster>, &Arc<Webhook>), Status> {
     let configured = view.state.cluster().zip(view.state.webhook());
-    configured.ok_or_else(|| Status::not_found("no webhook is set; to set one, run: coffer webhook set"))
+    configured
+        .ok_or_else(|| Status::not_found("no webhook is set; to set one, run: coffer webhook set"))
 }

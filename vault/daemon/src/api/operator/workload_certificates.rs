@@ -48,17 +48,21 @@ impl Certs for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let query = request.get_ref();
         let now_secs = manager.wall_time().secs();
-        let name = given(&query.name).map(Name::parse).transpose().map_err(invalid)?;
+        let name = non_empty(&query.name).map(Name::parse).transpose().map_err(invalid)?;
         let is_match = |record: &Record| {
             let request = &record.request;
-            let matches_filter =
-                |filter, value: &str| given(filter).is_none_or(|filter| filter.eq_ignore_ascii_case(value));
+            let matches_filter = |filter, value: &str| {
+                non_empty(filter).is_none_or(|filter| filter.eq_ignore_ascii_case(value))
+            };
             rights.sees_certificate(record)
                 && name.as_ref().is_none_or(|name| request.names.contains(name))
                 && matches_filter(&query.profile, &request.profile)
-                && matches_filter(&query.service, request.variables.service.as_deref().unwrap_or_default())
+                && matches_filter(
+                    &query.service,
+                    request.variables.service.as_deref().unwrap_or_default(),
+                )
         };
-        let after = given(&query.after).map(parse_position).transpose()?;
+        let after = non_empty(&query.after).map(parse_position).transpose()?;
         let mut page = v1::ListCertsResponse::default();
         let mut name_count = 0;
         for (count, record) in (1..).zip(view.state.workload().records.after(after)) {
@@ -96,13 +100,13 @@ impl Certs for Daemon {
         let serial = if query.is_unlisted {
             rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cert)).or_status()?;
             let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
-            serial.filter(|serial| serial.is_of_workload()).ok_or_else(|| {
+            serial.filter(|serial| serial.is_workload()).ok_or_else(|| {
                 invalid("expected the full serial number of a workload certificate")
             })?
         } else {
             rights.find_certificate(&view.state, &query.serial).or_status()?.serial
         };
-        let reason = given(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
+        let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
         let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
         self.change_certs(&request, CertAction::Revoke(serial, reason)).await
     }
@@ -178,7 +182,8 @@ impl CertProfiles for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let is_visible =
             |name: &str| name == DEFAULT_PROFILE || rights.may(Verb::See, Kind::Cert, name);
-        let visible = view.state.workload().all_profiles().filter(|stored| is_visible(stored.name()));
+        let visible =
+            view.state.workload().all_profiles().filter(|stored| is_visible(stored.name()));
         let profiles = visible.map(|stored| profile(&stored)).collect();
         Ok(Response::new(v1::ListCertProfilesResponse { profiles }))
     }
@@ -187,8 +192,8 @@ impl CertProfiles for Daemon {
         &self,
         request: Request<v1::RemoveCertProfileRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let name =
-            given(&request.get_ref().name).ok_or_else(|| invalid("expected a profile's name"))?;
+        let name = non_empty(&request.get_ref().name)
+            .ok_or_else(|| invalid("expected a profile's name"))?;
         let name = Profile::parse_name(name).or_status()?;
         self.change_certs(&request, CertAction::RemoveProfile(name)).await
     }
@@ -206,7 +211,7 @@ impl Daemon {
     }
 }
 
-fn given(text: &str) -> Option<&str> {
+fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
@@ -231,7 +236,8 @@ fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
     };
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
-    let service = given(&request.service).map(ServiceName::parse).transpose().map_err(invalid)?;
+    let service =
+        non_empty(&request.service).map(ServiceName::parse).transpose().map_err(invalid)?;
     Ok(SignRequest {
         profile: Profile::parse_name(&request.profile).or_status()?,
         key: csr.key,
@@ -246,7 +252,7 @@ fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
 fn parse_usage(text: &str) -> Result<Option<Usage>, Status> {
     let parse =
         |text| Usage::parse(text).ok_or_else(|| invalid("the use must be server, client or both"));
-    given(text).map(parse).transpose()
+    non_empty(text).map(parse).transpose()
 }
 
 fn parse_position(text: &str) -> Result<(u64, Serial), Status> {
@@ -266,7 +272,10 @@ fn cert(record: &Record, status: CertificateStatus) -> v1::Cert {
         expires_at: record.expiry_secs,
         status: status.as_str().to_owned(),
         revoked_at: record.revoked.map(|revocation| revocation.at_secs),
-        revocation_reason: record.revoked.map_or("", |revocation| revocation.reason.as_str()).to_owned(),
+        revocation_reason: record
+            .revoked
+            .map_or("", |revocation| revocation.reason.as_str())
+            .to_owned(),
         key_digest: format!("{:?}", record.key),
         issuer: record.issuer.to_string(),
     }

@@ -30,14 +30,14 @@ enum DownloadError {
 
 /// One encoding of a cached list. Lists can be large, so responses share them instead of copying.
 struct SharedCrl {
-    all: Crls,
+    lists: Crls,
     index: usize,
     encoding: fn(&Crl) -> &[u8],
 }
 
 impl AsRef<[u8]> for SharedCrl {
     fn as_ref(&self) -> &[u8] {
-        (self.encoding)(&self.all[self.index].1)
+        (self.encoding)(&self.lists[self.index].1)
     }
 }
 
@@ -74,7 +74,7 @@ async fn roots(State(daemon): State<Arc<Daemon>>) -> Result<Response, DownloadEr
 async fn all_crls(State(daemon): State<Arc<Daemon>>) -> Result<Response, DownloadError> {
     let lists = crls(&daemon).await?;
     let to_pem =
-        |index| SharedCrl { all: Arc::clone(&lists), index, encoding: |crl| crl.pem.as_bytes() };
+        |index| SharedCrl { lists: Arc::clone(&lists), index, encoding: |crl| crl.pem.as_bytes() };
     Ok(download(PEM, (0..lists.len()).map(to_pem).map(Bytes::from_owner).collect()))
 }
 
@@ -84,8 +84,11 @@ async fn one_crl(
 ) -> Result<Response, DownloadError> {
     let lists = crls(&daemon).await?;
     let index = lists.iter().position(|(id, _)| file == format!("{id}.der"));
-    let der =
-        SharedCrl { all: lists, index: index.ok_or(DownloadError::UnknownCa)?, encoding: |crl| &crl.der };
+    let der = SharedCrl {
+        lists,
+        index: index.ok_or(DownloadError::UnknownCa)?,
+        encoding: |crl| &crl.der,
+    };
     Ok(download("application/pkix-crl", vec![Bytes::from_owner(der)]))
 }
 

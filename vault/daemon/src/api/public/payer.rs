@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_os::cpu_share::Pace;
+use coffer_os::cpu_share::CpuShare;
 use parking_lot::Mutex;
 
 use crate::api::connection_slots::ConnectionSlot;
@@ -32,7 +32,7 @@ impl Payer {
     pub(in crate::api) async fn run<T>(
         &self,
         serving: impl Future<Output = T>,
-        resources_of: impl Fn(LimitKey) -> (ConnectionSlot, Pace),
+        resources_of: impl Fn(LimitKey) -> (ConnectionSlot, CpuShare),
     ) -> Option<T> {
         let mut serving = pin!(serving);
         let mut current_key = *self.0.lock();

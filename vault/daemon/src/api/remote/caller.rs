@@ -69,7 +69,9 @@ impl RemoteCaller {
                 tracing::warn!(%from, reason = chain(&rejection), "a Docker API client was refused");
             }
             // Every login starts with an unknown key, so this is normal.
-            Err(rejection) => tracing::debug!(%from, reason = chain(&rejection), "unknown client key"),
+            Err(rejection) => {
+                tracing::debug!(%from, reason = chain(&rejection), "unknown client key")
+            }
         }
         Some(Self::session(daemon, key, from.ip()).unwrap_or(Self::Stranger(key)))
     }
@@ -93,7 +95,7 @@ impl RemoteCaller {
     }
 
     /// Returns the reason that a key has no valid session.
-    pub(super) fn why_unknown(daemon: &Daemon, key: &KeyDigest, from: IpAddr) -> String {
+    pub(super) fn rejection_reason(daemon: &Daemon, key: &KeyDigest, from: IpAddr) -> String {
         rights_of(daemon, key)
             .require_login_from(from)
             .err()

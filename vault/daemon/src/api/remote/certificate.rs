@@ -21,7 +21,7 @@ use crate::node::Daemon;
 pub(super) struct Certificates {
     daemon: Arc<Daemon>,
     custom: Mutex<Option<Arc<CertifiedKey>>>,
-    own: Mutex<Option<Issued>>,
+    issued: Mutex<Option<Issued>>,
 }
 
 struct Issued {
@@ -33,7 +33,7 @@ struct Issued {
 
 impl Certificates {
     pub(super) fn of(daemon: Arc<Daemon>) -> Self {
-        Self { daemon, custom: Mutex::default(), own: Mutex::default() }
+        Self { daemon, custom: Mutex::default(), issued: Mutex::default() }
     }
 
     /// Sets or clears the operator's certificate.
@@ -53,7 +53,7 @@ impl Certificates {
 
     /// Returns the cluster-issued certificate. There is none on a worker, on a locked manager, or
     /// before the API root has been created.
-    fn own(&self) -> Option<Arc<CertifiedKey>> {
+    fn cluster_issued(&self) -> Option<Arc<CertifiedKey>> {
         let manager = self.daemon.manager().ok()?;
         let view = manager.consensus().view();
         let cluster = view.state.cluster()?;
@@ -61,7 +61,7 @@ impl Certificates {
         let root = &cluster.api_root.as_ref()?.certificate;
         let names = manager.meters().clients.port_status().certificate_names(&node.addr)?;
         let now_secs = manager.wall_time().secs();
-        let mut cached = self.own.lock();
+        let mut cached = self.issued.lock();
         let is_current = |issued: &Issued| {
             let is_fresh =
                 now_secs.checked_sub(issued.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);
@@ -88,7 +88,8 @@ fn issue(
         tracing::error!(error = chain(error), "cannot issue the certificate for the API port");
     };
     let (key, leaf) = issued.inspect_err(log_error).ok()?;
-    let certificates = [leaf].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
+    let certificates =
+        [leaf].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
     let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
     CertifiedKey::from_der(certificates, key.into(), &coffer_tls::provider()).ok().map(Arc::new)
 }
@@ -96,7 +97,9 @@ fn issue(
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let custom = self.custom.lock().clone();
-        custom.filter(|_| hello.server_name() != Some(SERVER_NAME)).or_else(|| self.own())
+        custom
+            .filter(|_| hello.server_name() != Some(SERVER_NAME))
+            .or_else(|| self.cluster_issued())
     }
 }
 

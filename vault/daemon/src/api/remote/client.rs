@@ -39,10 +39,10 @@ pub(super) enum ClientRejection {
 pub(super) struct Client {
     chain: Vec<CertificateDer<'static>>,
     pub(super) certificate: ClientCertificate,
-    present: watch::Receiver<Option<Arc<ClientTrust>>>,
+    trust: watch::Receiver<Option<Arc<ClientTrust>>>,
     daemon: Arc<Daemon>,
     /// The earliest expiry time in the client's chain.
-    good_until_secs: u64,
+    valid_until_secs: u64,
 }
 
 impl Client {
@@ -51,10 +51,11 @@ impl Client {
         trust: watch::Receiver<Option<Arc<ClientTrust>>>,
         daemon: Arc<Daemon>,
     ) -> Result<Self, ClientRejection> {
-        let chain: Vec<_> = chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
+        let chain: Vec<_> =
+            chain.iter().map(|certificate| certificate.clone().into_owned()).collect();
         let certificate = chain.first().and_then(|leaf| ClientCertificate::read(leaf));
         let certificate = certificate.ok_or(ClientRejection::Unreadable)?;
-        Ok(Self { chain, certificate, present: trust, daemon, good_until_secs: 0 })
+        Ok(Self { chain, certificate, trust, daemon, valid_until_secs: 0 })
     }
 
     /// Checks the client, verifying its chain again if the files have changed or a certificate has
@@ -63,14 +64,14 @@ impl Client {
         let now_secs = self.daemon.wall_time().secs();
         // Verify the chain first. Anyone can present a certificate, so the checks below should only
         // cause warnings for certificates that the CA issued.
-        if now_secs > self.good_until_secs {
-            let trust =
-                self.present.borrow_and_update().clone().ok_or(ClientRejection::Closed)?;
-            let (leaf, intermediates) = self.chain.split_first().ok_or(ClientRejection::Unreadable)?;
+        if now_secs > self.valid_until_secs {
+            let trust = self.trust.borrow_and_update().clone().ok_or(ClientRejection::Closed)?;
+            let (leaf, intermediates) =
+                self.chain.split_first().ok_or(ClientRejection::Unreadable)?;
             let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
             let verified = trust.verifier.verify_client_cert(leaf, intermediates, now);
             verified.map_err(ClientRejection::Certificate)?;
-            self.good_until_secs = self.next_end_secs(now_secs);
+            self.valid_until_secs = self.next_end_secs(now_secs);
         }
         let certificate = &self.certificate;
         if self.daemon.meters().clients.is_server_key(&certificate.key) {
@@ -78,11 +79,11 @@ impl Client {
         }
         // Node certificates are valid for both server and client use, so a swarm root in `--tls-ca`
         // would otherwise admit every worker.
-        if certificate.is_of_node {
+        if certificate.is_node {
             return Err(ClientRejection::Node);
         }
         // An imported workload CA may chain to `--tls-ca`, and any tenant can get its certificates.
-        if Serial::from_bytes(certificate.holder.serial()).is_some_and(Serial::is_of_workload) {
+        if Serial::from_bytes(certificate.holder.serial()).is_some_and(Serial::is_workload) {
             return Err(ClientRejection::Workload);
         }
         if !certificate.has_purpose {
@@ -92,8 +93,11 @@ impl Client {
     }
 
     fn next_end_secs(&self, now_secs: u64) -> u64 {
-        let parsed = self.chain.iter().filter_map(|certificate| ClientCertificate::read(certificate));
-        let expiries = parsed.map(|certificate| certificate.not_after_secs).filter(|expiry| *expiry >= now_secs);
+        let parsed =
+            self.chain.iter().filter_map(|certificate| ClientCertificate::read(certificate));
+        let expiries = parsed
+            .map(|certificate| certificate.not_after_secs)
+            .filter(|expiry| *expiry >= now_secs);
         expiries.min().unwrap_or(now_secs)
     }
 
@@ -103,8 +107,8 @@ impl Client {
             if let Err(rejection) = self.verify() {
                 return rejection;
             }
-            match timeout(RECHECK_INTERVAL, self.present.changed()).await {
-                Ok(Ok(())) => self.good_until_secs = 0,
+            match timeout(RECHECK_INTERVAL, self.trust.changed()).await {
+                Ok(Ok(())) => self.valid_until_secs = 0,
                 Ok(Err(_)) => return ClientRejection::Ending,
                 Err(_) => {}
             }

@@ -33,10 +33,10 @@ use crate::node::Daemon;
 
 /// The limit on connections that have not sent a valid token, counted by source address.
 /// Prometheus opens one connection for each service, all at once.
-const ANONYMOUS: Share = Share { total: 1_280, each: 1_280 };
+const ANONYMOUS: Share = Share { total: 1_280, per_key: 1_280 };
 /// The limit on the other connections, counted by identity. It exceeds the limit on blocking
 /// queries, which leaves room for writes.
-const WITH_TOKEN: Share = Share { total: 10_240, each: 2_560 };
+const WITH_TOKEN: Share = Share { total: 10_240, per_key: 2_560 };
 /// The allowance for evicted connections that have not closed yet.
 const CLOSING_MAX: usize = 64;
 /// How long to wait for the next request's headers. Go's clients close their side after 90 s.
@@ -64,7 +64,8 @@ pub(super) struct ConsulServer {
 
 impl ConsulServer {
     pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
-        let max_files = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+        let max_files =
+            getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
         let [anonymous, with_token] = shares(max_files.unwrap_or(usize::MAX));
         Self {
             daemon: Arc::clone(daemon),
@@ -142,7 +143,7 @@ async fn handshake(
 /// Lowers the limits to half of the daemon's file descriptors, so that Raft always has some left.
 fn shares(max_files: usize) -> [Share; 2] {
     [(ANONYMOUS, max_files / 8), (WITH_TOKEN, max_files / 8 * 3)]
-        .map(|(share, max)| Share { total: share.total.min(max), each: share.each.min(max) })
+        .map(|(share, max)| Share { total: share.total.min(max), per_key: share.per_key.min(max) })
 }
 
 #[cfg(test)]

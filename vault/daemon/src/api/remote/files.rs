@@ -52,16 +52,16 @@ pub(super) struct Files {
     stamps: [Stamp; 3],
     read_again_at: Option<Instant>,
     /// The earliest expiry time of the CA's certificates.
-    ca_end_secs: u64,
+    ca_expiry_secs: u64,
     pair: Arc<CertifiedKey>,
 }
 
 /// The result of reading the files.
 pub(super) struct LoadedFiles {
     /// The client verifier, or `None` while there is no usable CA.
-    pub(super) present: Option<Arc<ClientTrust>>,
+    pub(super) trust: Option<Arc<ClientTrust>>,
     /// The problem with the files, if any.
-    pub(super) trouble: Option<RemoteError>,
+    pub(super) problem: Option<RemoteError>,
 }
 
 impl TlsFiles {
@@ -70,7 +70,13 @@ impl TlsFiles {
             // Follow symlinks, which may be repointed.
             let metadata = fs::metadata(path).ok();
             metadata.map_or_else(Default::default, |metadata| {
-                (metadata.dev(), metadata.ino(), metadata.ctime(), metadata.ctime_nsec(), metadata.size())
+                (
+                    metadata.dev(),
+                    metadata.ino(),
+                    metadata.ctime(),
+                    metadata.ctime_nsec(),
+                    metadata.size(),
+                )
             })
         })
     }
@@ -80,8 +86,8 @@ impl TlsFiles {
         let mut expiry_secs = u64::MAX;
         for root in certificates(&self.ca)? {
             // rustls does not check a root's validity period.
-            let root_expiry_secs =
-                ClientCertificate::read(&root).map_or(u64::MAX, |certificate| certificate.not_after_secs);
+            let root_expiry_secs = ClientCertificate::read(&root)
+                .map_or(u64::MAX, |certificate| certificate.not_after_secs);
             if root_expiry_secs >= now_secs {
                 roots.add(root).map_err(|_| invalid_file(&self.ca, "CA certificates"))?;
                 expiry_secs = expiry_secs.min(root_expiry_secs);
@@ -122,10 +128,15 @@ impl Files {
     pub(super) fn open(paths: TlsFiles, now_secs: u64) -> Result<(Self, LoadedFiles), RemoteError> {
         let stamps = paths.stamps();
         let read_again_at = Some(Instant::now() + TICK);
-        let mut files =
-            Self { pair: paths.read_pair()?, paths, stamps, read_again_at, ca_end_secs: u64::MAX };
+        let mut files = Self {
+            pair: paths.read_pair()?,
+            paths,
+            stamps,
+            read_again_at,
+            ca_expiry_secs: u64::MAX,
+        };
         let loaded = files.read(now_secs);
-        match loaded.trouble {
+        match loaded.problem {
             Some(error) if !matches!(error, RemoteError::CaEnded { .. }) => Err(error),
             _ => Ok((files, loaded)),
         }
@@ -136,7 +147,7 @@ impl Files {
         let stamps = self.paths.stamps();
         let has_changed = stamps != self.stamps;
         let is_due = self.read_again_at.is_some_and(|deadline| deadline <= Instant::now());
-        if !has_changed && !is_due && now_secs <= self.ca_end_secs {
+        if !has_changed && !is_due && now_secs <= self.ca_expiry_secs {
             return None;
         }
         self.stamps = stamps;
@@ -147,13 +158,12 @@ impl Files {
     fn read(&mut self, now_secs: u64) -> LoadedFiles {
         let pair = self.paths.read_pair().map(|pair| self.pair = pair);
         let ca = self.paths.read_ca(now_secs);
-        self.ca_end_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.expiry_secs);
+        self.ca_expiry_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.expiry_secs);
         match ca {
-            Ok(Ca { verifier, .. }) => LoadedFiles {
-                present: Some(Arc::new(ClientTrust { verifier })),
-                trouble: pair.err(),
-            },
-            Err(error) => LoadedFiles { present: None, trouble: Some(error) },
+            Ok(Ca { verifier, .. }) => {
+                LoadedFiles { trust: Some(Arc::new(ClientTrust { verifier })), problem: pair.err() }
+            }
+            Err(error) => LoadedFiles { trust: None, problem: Some(error) },
         }
     }
 

@@ -102,7 +102,8 @@ impl Listener {
     /// mistake.
     async fn move_to(&mut self, addr: SocketAddr) -> io::Result<()> {
         let mut socket = Socket::bind(addr).await;
-        let is_in_use = socket.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        let is_in_use =
+            socket.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
         // The old socket itself may conflict with the new one if either address is a wildcard.
         if let Some(old) = self.socket.take_if(|old| is_in_use && old.addr.port() == addr.port()) {
             drop(old.listener);

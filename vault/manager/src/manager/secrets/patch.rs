@@ -5,7 +5,7 @@ use coffer_core::access::{RequiredRight, Verb};
 use coffer_core::id::RequestId;
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::secret::fields::{self, FieldsError};
-use coffer_core::secret::{Class, VersionLabel, VersionRef, Versioned};
+use coffer_core::secret::{Class, Secret, VersionLabel, VersionRef};
 use coffer_core::state::command::Refusal;
 
 use super::{NextVersion, Readers};
@@ -59,7 +59,7 @@ impl Manager {
     pub fn apply_patch(
         &self,
         class: Class,
-        object: &Versioned,
+        object: &Secret,
         patch: &Plaintext,
     ) -> Result<Plaintext, AccessError> {
         let Some(current) = object.current_version() else {

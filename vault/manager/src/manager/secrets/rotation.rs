@@ -2,7 +2,7 @@
 
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::secret::rotation::{RotationAction, RotationChange, Schedule};
-use coffer_core::secret::{Class, Versioned, password};
+use coffer_core::secret::{Class, Secret, password};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, NewVersion, SecretAction};
 use coffer_os::entropy;
@@ -27,11 +27,12 @@ impl Manager {
     pub(crate) fn generate_version(
         &self,
         state: &State,
-        secret: &Versioned,
+        secret: &Secret,
         schedule: &Schedule,
     ) -> Result<NewVersion, AccessError> {
-        let mut value =
-            Plaintext::new(password::generate(schedule.length, |buffer| entropy::fill(buffer)).to_vec());
+        let mut value = Plaintext::new(
+            password::generate(schedule.length, |buffer| entropy::fill(buffer)).to_vec(),
+        );
         let object = secret.current_version().filter(|current| current.form.is_object());
         if let Some(current) = object {
             let current = self.open_version(Class::Secret, secret.id, current)?;

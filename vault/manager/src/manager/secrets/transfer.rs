@@ -5,7 +5,7 @@ use coffer_core::keys::seal::{self, Kind, Plaintext, SealContext};
 use coffer_core::labels::Labels;
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_core::name::SecretName;
-use coffer_core::secret::{Class, Version, Versioned};
+use coffer_core::secret::{Class, Secret, Version};
 use coffer_core::state::command::{Action, Refusal, SecretAction};
 use coffer_core::state::{State, Transfer};
 use coffer_core::time::Timestamp;
@@ -148,7 +148,7 @@ fn drafts_from(backup: &Contents, names: &[SecretName]) -> Result<Vec<NewSecret>
 
 fn readable_current<'a>(
     state: &State,
-    secret: &'a Versioned,
+    secret: &'a Secret,
     now: Timestamp,
 ) -> Result<&'a Version, AccessError> {
     state.refuse_deleted(secret, secret.current(), now).map_err(CallError::from)?;
@@ -157,7 +157,7 @@ fn readable_current<'a>(
     current.ok_or_else(|| invalid(format!("secret '{name}' has no readable current version")))
 }
 
-fn draft_of(secret: &Versioned, version: &Version, value: Plaintext) -> NewSecret {
+fn draft_of(secret: &Secret, version: &Version, value: Plaintext) -> NewSecret {
     NewSecret {
         name: secret.name.clone(),
         labels: secret.labels.clone(),

@@ -183,7 +183,7 @@ impl Manager {
         action: AcmeAction,
     ) -> Result<(), CallError> {
         let action = Action::Acme(action);
-        let slot = self.turns.take(payer, state.cost(&action)).await;
+        let slot = self.queue_slots.take(payer, state.cost(&action)).await;
         let result = self.act(action).await;
         slot.finish();
         result.map(drop)

@@ -65,7 +65,8 @@ impl Manager {
         change: &CaChange,
     ) -> Result<Option<CertAction>, CertError> {
         let current = state.workload().authority.as_deref();
-        let (phase, version) = current.map_or((Phase::Stable, 0), |authority| (authority.phase, authority.version));
+        let (phase, version) =
+            current.map_or((Phase::Stable, 0), |authority| (authority.phase, authority.version));
         let refuse = |reason: &str| Err(invalid(format!("{reason}; see: coffer cert ca")).into());
         let new = match (change, phase) {
             (CaChange::Create, _) if current.is_some() => return Ok(None),
@@ -223,7 +224,8 @@ impl Manager {
         let authority = authority_of(&state)?;
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
-        if let Some((_, lists)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp) {
+        if let Some((_, lists)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp)
+        {
             return Ok(Arc::clone(lists));
         }
         let open_signer =

@@ -174,7 +174,8 @@ impl Manager {
         reports: Vec<TaskCertificateReport>,
     ) -> Result<(), CertError> {
         let state = self.read().await?.state;
-        let new = reports.into_iter().filter_map(|report| state.filter_certificate_report(node, report));
+        let new =
+            reports.into_iter().filter_map(|report| state.filter_certificate_report(node, report));
         let new: Vec<_> = new.collect();
         drop(state);
         if !new.is_empty() {

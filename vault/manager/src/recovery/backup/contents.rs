@@ -161,7 +161,7 @@ fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, 
         count += 1;
         Ok::<_, OpenError>(())
     };
-    for (_, context, sealed) in state.own_sealed() {
+    for (_, context, sealed) in state.internal_sealed() {
         verify(&context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {

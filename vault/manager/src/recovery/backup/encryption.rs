@@ -151,7 +151,11 @@ impl Key {
                 let file = IdentityFile::from_buffer(identity.as_slice());
                 let file = file.map_err(|_| KeyError::Identity)?;
                 let identities = file.into_identities().map_err(|_| KeyError::Identity)?;
-                if identities.is_empty() { Err(KeyError::Identity) } else { Ok(Self::Identities(identities)) }
+                if identities.is_empty() {
+                    Err(KeyError::Identity)
+                } else {
+                    Ok(Self::Identities(identities))
+                }
             }
         }
     }

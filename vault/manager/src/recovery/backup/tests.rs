@@ -38,12 +38,12 @@ fn plain(records: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// A backup's header, keyring and records.
-type All = (Header, Vec<u8>, Vec<Vec<u8>>);
+type ParsedBackup = (Header, Vec<u8>, Vec<Vec<u8>>);
 
 /// The size of one encrypted age chunk.
 const PIECE: usize = (64 << 10) + 16;
 
-fn read(file: impl Read) -> Result<All, FormatError> {
+fn read(file: impl Read) -> Result<ParsedBackup, FormatError> {
     let (mut reader, header) = Reader::start(file)?;
     let keyring = reader.keyring()?.to_vec();
     let mut records = Vec::new();
@@ -95,7 +95,10 @@ fn format_round_trips_and_matches_golden_file() {
     let bytes = plain(&records);
     coffer_testkit::assert_golden("backup", &bytes);
     let (decoded_header, keyring, decoded_records) = read(bytes.as_slice()).unwrap();
-    assert_eq!((decoded_header, keyring.as_slice(), decoded_records), (header(), b"keys".as_slice(), records));
+    assert_eq!(
+        (decoded_header, keyring.as_slice(), decoded_records),
+        (header(), b"keys".as_slice(), records)
+    );
 }
 
 // Covers case 70 in docs/attacks.md.
@@ -143,7 +146,8 @@ fn truncated_backup_is_rejected() {
     assert_eq!(open(&key, &file), Ok(()));
     let boundaries = (0..file.len()).step_by(64 << 10);
     let start = boundaries.clone().next().unwrap()..400;
-    let near_boundaries = boundaries.flat_map(|offset| offset.saturating_sub(40)..(offset + 260).min(file.len()));
+    let near_boundaries =
+        boundaries.flat_map(|offset| offset.saturating_sub(40)..(offset + 260).min(file.len()));
     for offset in start.chain(near_boundaries).chain(file.len() - 100..file.len()) {
         assert!(open(&key, &file[..offset]).is_err(), "cut at {offset}");
     }
@@ -159,7 +163,10 @@ fn tampered_chunks_are_rejected() {
     let body_start = file.len() - last_len - PIECE * (text.len() >> 16);
     let chunk = |n: usize| &file[body_start + n * PIECE..body_start + (n + 1) * PIECE];
     let rest = &file[body_start + 3 * PIECE..];
-    assert_eq!(open(&key, &[&file[..body_start], chunk(0), chunk(1), chunk(2), rest].concat()), Ok(()));
+    assert_eq!(
+        open(&key, &[&file[..body_start], chunk(0), chunk(1), chunk(2), rest].concat()),
+        Ok(())
+    );
     for (case, altered) in [
         ("swapped", [&file[..body_start], chunk(1), chunk(0), chunk(2), rest].concat()),
         ("left out", [&file[..body_start], chunk(0), chunk(2), rest].concat()),

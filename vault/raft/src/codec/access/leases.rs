@@ -6,7 +6,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::access_step::Step;
 
 use super::key_from;
-use crate::codec::{CodecError, needed};
+use crate::codec::{CodecError, required};
 
 pub(super) fn change_to(change: SessionChange) -> Step {
     match change {
@@ -57,6 +57,6 @@ fn terms_to(LeaseTerms { ttl_ns, max_ttl_ns, is_renewable }: LeaseTerms) -> stor
 }
 
 fn terms_from(terms: Option<stored::LeaseTerms>) -> Result<LeaseTerms, CodecError> {
-    let stored::LeaseTerms { ttl_ns, max_ttl_ns, is_renewable } = needed("lease terms", terms)?;
+    let stored::LeaseTerms { ttl_ns, max_ttl_ns, is_renewable } = required("lease terms", terms)?;
     Ok(LeaseTerms { ttl_ns, max_ttl_ns, is_renewable })
 }

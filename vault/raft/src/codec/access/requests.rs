@@ -9,7 +9,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored::{self, access_request_step};
 
 use super::subject_from;
-use crate::codec::{CodecError, needed};
+use crate::codec::{CodecError, required};
 
 /// The on-disk number for each verdict.
 const VERDICTS: [(Verdict, u32); 3] =
@@ -17,7 +17,7 @@ const VERDICTS: [(Verdict, u32); 3] =
 
 pub(super) fn step_to(step: &RequestChange) -> stored::AccessRequestStep {
     let (id, step) = match step {
-        RequestChange::Open(id, grant) => (id, access_request_step::Step::Open(wanted_to(grant))),
+        RequestChange::Open(id, grant) => (id, access_request_step::Step::Open(grant_to(grant))),
         RequestChange::Close(id, decision) => {
             (id, access_request_step::Step::Close(decision_to(decision)))
         }
@@ -28,7 +28,7 @@ pub(super) fn step_to(step: &RequestChange) -> stored::AccessRequestStep {
 pub(super) fn step_from(step: stored::AccessRequestStep) -> Result<RequestChange, CodecError> {
     let id = ObjectId::parse(&step.id)?;
     Ok(match step.step.ok_or(CodecError::UnknownAction)? {
-        access_request_step::Step::Open(grant) => RequestChange::Open(id, wanted_from(grant)?),
+        access_request_step::Step::Open(grant) => RequestChange::Open(id, grant_from(grant)?),
         access_request_step::Step::Close(decision) => {
             RequestChange::Close(id, decision_from(decision)?)
         }
@@ -39,7 +39,7 @@ pub(super) fn request_to(request: &AccessRequest) -> stored::AccessRequest {
     stored::AccessRequest {
         id: request.id.to_string(),
         requester: request.requester.to_string(),
-        wanted: Some(wanted_to(&request.wanted)),
+        grant: Some(grant_to(&request.grant)),
         until: request.until.nanos(),
         decision: request.decision.as_ref().map(decision_to),
     }
@@ -51,13 +51,13 @@ pub(in crate::codec) fn request_from(
     Ok(AccessRequest {
         id: ObjectId::parse(&request.id)?,
         requester: ObjectId::parse(&request.requester)?,
-        wanted: wanted_from(needed("wanted role", request.wanted)?)?,
+        grant: grant_from(required("wanted role", request.grant)?)?,
         until: Timestamp::from_nanos(request.until),
         decision: request.decision.map(decision_from).transpose()?,
     })
 }
 
-fn wanted_to(grant: &RequestedGrant) -> stored::RequestedGrant {
+fn grant_to(grant: &RequestedGrant) -> stored::RequestedGrant {
     stored::RequestedGrant {
         subject: grant.subject.to_string(),
         role: grant.role.to_string(),
@@ -67,7 +67,7 @@ fn wanted_to(grant: &RequestedGrant) -> stored::RequestedGrant {
     }
 }
 
-fn wanted_from(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
+fn grant_from(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
     Ok(RequestedGrant {
         subject: subject_from(&grant.subject)?,
         role: Role::parse(&grant.role).map_err(|_| CodecError::Range { field: "role" })?,
@@ -79,7 +79,7 @@ fn wanted_from(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecErr
 
 fn decision_to(decision: &Decision) -> stored::Decision {
     let row = VERDICTS.into_iter().find(|(verdict, _)| *verdict == decision.verdict);
-    let decided_by = decision.by.as_ref().map(ToString::to_string);
+    let decided_by = decision.decided_by.as_ref().map(ToString::to_string);
     stored::Decision { verdict: row.expect("every verdict has a number").1, by: decided_by }
 }
 
@@ -87,6 +87,6 @@ fn decision_from(decision: stored::Decision) -> Result<Decision, CodecError> {
     let row = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
     Ok(Decision {
         verdict: row.ok_or(CodecError::Range { field: "verdict" })?.0,
-        by: decision.by.as_deref().map(subject_from).transpose()?,
+        decided_by: decision.by.as_deref().map(subject_from).transpose()?,
     })
 }

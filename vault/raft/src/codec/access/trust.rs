@@ -14,7 +14,7 @@ use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
 
 use super::{digest, key_from, session_from, session_to, subject_from, subjects_from};
-use crate::codec::{CodecError, needed};
+use crate::codec::{CodecError, required};
 
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let sessions = policy.program_sessions().map(|(identity, session)| {
@@ -30,8 +30,8 @@ pub(crate) fn restore_session(
     policy: &mut Policy,
     stored: stored::ProgramSession,
 ) -> Result<(), CodecError> {
-    let identity = needed("identity", policy.identity(&stored.identity))?;
-    let session = session_from(identity, &needed("session", stored.session)?)?;
+    let identity = required("identity", policy.identity(&stored.identity))?;
+    let session = session_from(identity, &required("session", stored.session)?)?;
     policy.put_program_session(identity.name.clone(), session);
     Ok(())
 }

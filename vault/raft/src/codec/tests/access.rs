@@ -54,7 +54,7 @@ fn steps() -> Vec<(&'static str, Action)> {
         ("access-remove", PolicyChange::Remove(group)),
     ];
     let root = Action::Cluster(ClusterAction::SetApiRoot(
-        ApiRoot { certificate: "pem".into(), key: sealed(7), is_known_to_former_manager: true },
+        ApiRoot { certificate: "pem".into(), key: sealed(7), is_exposed: true },
         false,
     ));
     let others = [
@@ -73,7 +73,7 @@ fn access_commands_round_trip_and_match_golden_bytes() {
             Command { at: Timestamp::from_nanos(9), era: 0, request: None, actor, action };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
-        assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
+        assert_eq!(command_from(stored, Level::max_supported()).unwrap(), command, "{name}");
     }
     let refused = Outcome::Refused(RefusalKind::Denied.because("no").into());
     assert_eq!(outcome_from(Some(outcome_to(&refused))).unwrap(), refused);
@@ -120,7 +120,7 @@ fn access_requests_and_batches_round_trip() {
     let names = Names::all();
     let reason = Note::new("why");
     let grant = RequestedGrant { subject: alice.clone(), role, names, duration_secs: 60, reason };
-    let decision = Decision { verdict: Verdict::Denied, by: Some(bob) };
+    let decision = Decision { verdict: Verdict::Denied, decided_by: Some(bob) };
     let batch = Batch {
         index: 7,
         steps: vec![PolicyChange::Grant(grant.binding(FOREVER)), PolicyChange::Remove(alice)],
@@ -135,11 +135,11 @@ fn access_requests_and_batches_round_trip() {
             Command { at: Timestamp::from_nanos(9), era: 0, request: None, actor: None, action };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
-        assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
+        assert_eq!(command_from(stored, Level::max_supported()).unwrap(), command, "{name}");
     }
     let mut policy = Policy::empty();
     let until = Timestamp::from_nanos(9);
-    policy.put_request(AccessRequest { id, requester, wanted: grant, until, decision: Some(decision) });
+    policy.put_request(AccessRequest { id, requester, grant, until, decision: Some(decision) });
     policy.set_index(7);
     let mut builder = StateBuilder::default();
     let mut bytes = Vec::new();

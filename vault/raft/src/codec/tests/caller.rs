@@ -18,7 +18,7 @@ fn caller_kind_round_trips_or_decodes_as_none() {
         let action = Action::Keys(KeysAction::UseEpoch(Epoch(2).into()));
         let command = Command { at: timestamp, era: 0, request: None, actor: Some(actor), action };
         let stored = command::to_stored(&command);
-        let decoded = command::from_stored(stored, Level::known()).unwrap();
+        let decoded = command::from_stored(stored, Level::max_supported()).unwrap();
         assert_eq!(decoded.actor.unwrap().caller, expected, "{caller:?}");
     }
 }

@@ -44,12 +44,12 @@ fn cluster_settings_round_trip() {
 
 #[test]
 fn backup_schedule_round_trips() {
-    let PendingBackup { node, at: timestamp } = asked();
+    let PendingBackup { node, at: timestamp } = pending_backup();
     let failed = FailedBackup { node, at: timestamp, reason: "no room".into(), consecutive: 3 };
     let backups = Backups {
         schedule: Some(schedule()),
         set_at: timestamp,
-        pending: Some(asked()),
+        pending: Some(pending_backup()),
         completed: Some(CompletedBackup { node, at: timestamp, index: 7, bytes: 900 }),
         failed: Some(failed),
     };
@@ -70,7 +70,8 @@ fn webhook_and_its_changes_round_trip() {
     let hook::Progress { reported, failure, .. } = progress.clone();
     let message = hook::Message::from_body("{}");
     let queue = vec![hook::QueuedEvent { source: "secret db".into(), message }];
-    let status = hook::DeliveryStatus { delivered, dropped, dropped_at: Some(asked().at), failure };
+    let status =
+        hook::DeliveryStatus { delivered, dropped, dropped_at: Some(pending_backup().at), failure };
     let sample = hook::Webhook { endpoint: sealed(16), version, queue, reported, status };
     let mut bytes = webhook::webhook_to(&sample).encode_to_vec();
     let cluster = Cluster { webhook: Some(sample.into()), ..create_cluster().cluster };
@@ -151,7 +152,7 @@ fn peer_key_and_demotion_changes_round_trip() {
         SeatChange::SeeRemoval(9),
     ];
     let changes =
-        changes.map(|change| Action::Node(NodeAction::ChangeSeat(whole_node().id, 7, change)));
+        changes.map(|change| Action::Node(NodeAction::ChangeSeat(full_node().id, 7, change)));
     let admissions = [Demotion::Requested, Demotion::Started].map(|demotion| {
         let seat = Seat {
             peer_key: Some(old),
@@ -161,7 +162,7 @@ fn peer_key_and_demotion_changes_round_trip() {
             demotion: Some(demotion),
             unseen_removal: Some(9),
         };
-        Action::Node(NodeAction::Admit(Box::new(Node { seat, ..whole_node() })))
+        Action::Node(NodeAction::Admit(Box::new(Node { seat, ..full_node() })))
     });
     for payload in changes.into_iter().chain(admissions).map(payload) {
         assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);

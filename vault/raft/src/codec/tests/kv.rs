@@ -7,7 +7,7 @@ use coffer_core::kv::{
 use coffer_core::secret::expiry::Expiry;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::lifecycle::{Lifecycle, WriteRules};
-use coffer_core::secret::{Meta, Versioned};
+use coffer_core::secret::{Meta, Secret};
 
 use super::*;
 
@@ -73,7 +73,7 @@ fn mounts_and_deleted_versions_are_restored() {
     };
     original.mount(MountName::parse("s").unwrap(), mount);
     let meta = Meta { version_index: 4, created_at: timestamp, updated_at: timestamp };
-    let mut secret = Versioned::first(key().id, meta, key().name, sealed(1), Form::default());
+    let mut secret = Secret::first(key().id, meta, key().name, sealed(1), Form::default());
     secret.versions.retain(|_| false);
     secret.versions.set_lifecycle(Lifecycle {
         rotation: None,
@@ -118,7 +118,7 @@ fn consul_keys_and_their_indexes_are_restored() {
     let timestamp = Timestamp::from_nanos(7);
     let name = parse_key("a/").unwrap();
     let meta = Meta { version_index: 4, created_at: timestamp, updated_at: timestamp };
-    let mut config = Versioned::first(key().id, meta, name, sealed(1), Form::default());
+    let mut config = Secret::first(key().id, meta, name, sealed(1), Form::default());
     let key = KeyAttributes { created_index: 2, flags: u64::MAX };
     config.versions.set_lifecycle(Lifecycle { key, ..Lifecycle::default() });
     original.versioned(Class::Config, config);

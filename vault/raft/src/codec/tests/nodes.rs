@@ -10,7 +10,7 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
         ("want-epoch-after", Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))),
         ("use-key", Action::Keys(KeysAction::UseEpoch(use_key()))),
         ("drop-epochs-before", Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))),
-        ("admit-node", Action::Node(NodeAction::Admit(Box::new(whole_node())))),
+        ("admit-node", Action::Node(NodeAction::Admit(Box::new(full_node())))),
         ("renew-node", Action::Node(NodeAction::Renew(node, issued(), None))),
         ("renew-node-proven", Action::Node(NodeAction::Renew(node, issued(), pin))),
         ("renew-engine", Action::Node(NodeAction::Renew(node, workers::issued_to_engine(), pin))),
@@ -27,10 +27,13 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
         ("end-former-keys", Action::Node(NodeAction::RetireOldKeys(node, KeyPin([5; 32])))),
         ("request-renewal", Action::Node(NodeAction::RequestRenewal(node))),
         ("let-return", Action::Node(NodeAction::Reenroll(node, 1_900_000_000))),
-        ("place-manager", Action::Node(NodeAction::DescribeManager(node, workers::place()))),
+        (
+            "place-manager",
+            Action::Node(NodeAction::DescribeManager(node, workers::manager_description())),
+        ),
         (
             "place-manager-machine",
-            Action::Node(NodeAction::DescribeManager(node, workers::place_of_machine())),
+            Action::Node(NodeAction::DescribeManager(node, workers::manager_with_machine())),
         ),
         ("update-node", Action::Node(NodeAction::Update(node_update()))),
         ("confirm-node", Action::Node(NodeAction::Confirm(node, workers::confirmed()))),
@@ -57,12 +60,15 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
         ("ask-backup", Action::Cluster(ClusterAction::Backup(BackupChange::Request(node)))),
         (
             "backup-made",
-            Action::Cluster(ClusterAction::Backup(BackupChange::Report(asked(), Ok((7, 900))))),
+            Action::Cluster(ClusterAction::Backup(BackupChange::Report(
+                pending_backup(),
+                Ok((7, 900)),
+            ))),
         ),
         (
             "backup-failed",
             Action::Cluster(ClusterAction::Backup(BackupChange::Report(
-                asked(),
+                pending_backup(),
                 Err("no room".into()),
             ))),
         ),

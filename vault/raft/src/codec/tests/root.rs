@@ -1,17 +1,17 @@
 //! Tests the encoding of root CA rotation: its commands, and its state in cluster and node records.
 
-use coffer_core::cluster::root::{Begin, Change, RootRefusal, RotationStep};
+use coffer_core::cluster::root::{BeginRotation, RootChange, RootRefusal, RotationStep};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
 use coffer_pki::rotation::{Ack, Options, Phase, Rotation, RotationMode};
 use coffer_pki::url::HttpsUrl;
 
 use super::*;
 
-const OPTIONS: Options = Options { grace_secs: 30, is_for_all: true };
+const OPTIONS: Options = Options { grace_secs: 30, waits_for_all: true };
 const ACK: Ack = Ack { rotation: 7, turn: 2 };
 
-fn begin() -> Begin {
-    Begin {
+fn begin() -> BeginRotation {
+    BeginRotation {
         id: 7,
         to: Generation(2),
         mode: RotationMode::Careful,
@@ -32,9 +32,9 @@ fn external() -> Vec<HttpsUrl> {
 pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let node = NodeId::from_entropy([2; 17]);
     let tokens = Some(Box::new([sealed(16), sealed(17)]));
-    let resealed = Resealed { what: SealedAt::Root(Generation(2)), sealed: sealed(18) };
+    let resealed = Resealed { location: SealedAt::Root(Generation(2)), sealed: sealed(18) };
     let renewed = Issued { issuer: Generation(2), ..issued() };
-    let external_begin = Begin { key: None, external: external(), ..begin() };
+    let external_begin = BeginRotation { key: None, external: external(), ..begin() };
     let steps = [
         ("begin-root", RotationStep::Begin(Box::new(begin()))),
         ("begin-root-external", RotationStep::Begin(Box::new(external_begin))),
@@ -70,11 +70,19 @@ fn cluster_round_trips_during_root_rotation() {
         phase: Phase::Reissuing,
         since_secs: 9,
     };
-    let Begin { certificate, key, link, back_link, external: no_urls, .. } = begin();
+    let BeginRotation { certificate, key, link, back_link, external: no_urls, .. } = begin();
     let options = OPTIONS;
     let generation = to;
-    let change =
-        Change { rotation, options, generation, certificate, key, link, back_link, external: no_urls };
+    let change = RootChange {
+        rotation,
+        options,
+        generation,
+        certificate,
+        key,
+        link,
+        back_link,
+        external: no_urls,
+    };
     let roots = Roots {
         generation: from,
         last_used: to,
@@ -103,13 +111,14 @@ fn cluster_round_trips_during_root_rotation() {
 fn node_trust_round_trips() {
     let issuer = Generation(2);
     let ack = Some(ACK);
-    let asked_secs = Some(5);
-    let heard_secs = 6;
+    let renewal_requested_secs = Some(5);
+    let last_seen_secs = 6;
     let rejoin_deadline_secs = 7;
-    let trust = NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs };
-    let node = Node { trust, ..whole_node() };
+    let trust =
+        NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs };
+    let node = Node { trust, ..full_node() };
     assert_eq!(node::node_from(node::node_to(&node)).unwrap(), node);
-    assert!(node::node_to(&whole_node()).trust.is_none(), "the default is not stored");
+    assert!(node::node_to(&full_node()).trust.is_none(), "the default is not stored");
 }
 
 #[test]

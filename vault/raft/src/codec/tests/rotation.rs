@@ -58,7 +58,7 @@ fn every_step_of_a_round_is_restored() {
             step_at: timestamp.plus(2),
             failures: 5,
             retry_at: Some(timestamp.plus(3)),
-            trouble: Some(Failure { service: "job".into(), reason: "it failed".into() }),
+            failure: Some(Failure { service: "job".into(), reason: "it failed".into() }),
         };
         assert_eq!(rotation_from(rotation_to(&rotation)).unwrap(), rotation);
         rotation_to(&rotation).encode_to_vec()

@@ -14,7 +14,7 @@ use coffer_core::state::command::{ServiceAction, UpdateService, UpdateTransition
 use super::*;
 
 /// Returns a spec with all the basic service options set.
-fn whole_spec() -> ServiceSpec {
+fn full_spec() -> ServiceSpec {
     let spec = spec();
     let secret = spec.task.grants[0].clone();
     let config = Grant { class: Class::Config, ..secret.clone() };
@@ -52,14 +52,14 @@ fn whole_spec() -> ServiceSpec {
 
 /// Returns the full spec, plus a health check and strict delivery.
 fn newest_spec() -> ServiceSpec {
-    let spec = whole_spec();
+    let spec = full_spec();
     let health = Health {
         interval_ns: 1_000_001,
         timeout_ns: 1_000_002,
         retries: 7,
         start_period_ns: 8,
         start_interval_ns: 1_000_009,
-        ..Health::of(vec!["test".into(), "-e".into()])
+        ..Health::new(vec!["test".into(), "-e".into()])
     };
     let delivery = Delivery::Strict;
     let task = TaskSpec { health: Some(health), delivery, ..TaskSpec::clone(&spec.task) };
@@ -176,7 +176,8 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let status = TaskStatus { container, ..status() };
     let report = TaskReport { task: id, status, held: None, seen: 0 };
     let to_change = |transition| TaskChange::UpdateTransition(service, 3, transition);
-    let mut changes = vec![TaskChange::Create(new_task), TaskChange::Orphan(id), TaskChange::EndDrain(id)];
+    let mut changes =
+        vec![TaskChange::Create(new_task), TaskChange::Orphan(id), TaskChange::EndDrain(id)];
     changes.extend(
         [
             UpdateTransition::Begin,
@@ -189,7 +190,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     vec![
         (
             "create-service-whole",
-            Action::Service(ServiceAction::Create(service, Box::new(whole_spec()))),
+            Action::Service(ServiceAction::Create(service, Box::new(full_spec()))),
         ),
         (
             "create-service-newest",
@@ -233,7 +234,7 @@ fn updated_service_round_trips_with_its_history() {
     let pinned = TaskSpec { follow: Follow::Pinned, ..TaskSpec::clone(&spec().task) };
     let service = Service {
         spec_index: 9,
-        former: [(0, Arc::new(pinned)), (7, Arc::clone(&spec().task))].into(),
+        earlier_specs: [(0, Arc::new(pinned)), (7, Arc::clone(&spec().task))].into(),
         previous: Some(Arc::new(spec())),
         update: Some(Update {
             since: 9,
@@ -243,7 +244,7 @@ fn updated_service_round_trips_with_its_history() {
             ended_at: Some(Timestamp::from_nanos(4)),
             message: "rollback paused".into(),
         }),
-        ..Service::first(ServiceId::from_entropy([5; 17]), meta, whole_spec())
+        ..Service::first(ServiceId::from_entropy([5; 17]), meta, full_spec())
     };
     let stored = service::service_to(&service);
     let record = stored::snapshot_record::Record::Service(stored.clone());
@@ -255,7 +256,7 @@ fn updated_service_round_trips_with_its_history() {
 /// A record that can be written but not read back would make the whole snapshot unusable.
 #[test]
 fn largest_valid_service_round_trips() {
-    let base = whole_spec();
+    let base = full_spec();
     let grant = |n: usize| Grant {
         target: Target::parse(&n.to_string()).unwrap(),
         ..base.task.grants[0].clone()
@@ -272,7 +273,7 @@ fn largest_valid_service_round_trips() {
     let meta = create_cluster().node.meta;
     let service = Service {
         spec_index: 99,
-        former: previous_tasks.collect(),
+        earlier_specs: previous_tasks.collect(),
         previous: Some(Arc::new(largest.clone())),
         team: coffer_core::access::Names::parse("shop-*").ok(),
         changed_by: coffer_core::access::SubjectName::parse("alice").ok(),

@@ -31,7 +31,8 @@ fn issuer() -> Issuer {
 const SNAPSHOT_STEPS: usize = 10;
 
 fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
-    let [ci, new_name, ops] = ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
+    let [ci, new_name, ops] =
+        ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
     let [first, second, person] = [
         "github repository_id=1 environment=a",
         "github repository_id=1 environment=b%20c",
@@ -125,11 +126,16 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
     let timestamp = Timestamp::from_nanos(9);
     for (count, (name, step)) in (1..).zip(steps()) {
         policy = policy.after(&step, timestamp).unwrap();
-        let command =
-            Command { at: timestamp, era: 0, request: None, actor: None, action: Action::Access(step) };
+        let command = Command {
+            at: timestamp,
+            era: 0,
+            request: None,
+            actor: None,
+            action: Action::Access(step),
+        };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
-        assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
+        assert_eq!(command_from(stored, Level::max_supported()).unwrap(), command, "{name}");
         let records = || super::super::access::records_of(&policy);
         let mut builder = StateBuilder::default();
         records().for_each(|record| restore(record, &mut builder).unwrap());

@@ -5,7 +5,7 @@ use coffer_core::node::{ConfirmedAttributes, Engine, Machine, Node, Role, Worker
 use coffer_core::state::command::{Issued, ManagerDescription};
 use coffer_core::time::Timestamp;
 
-use super::{issued, labels, whole_node};
+use super::{full_node, issued, labels};
 
 fn machine() -> Machine {
     Machine {
@@ -23,7 +23,7 @@ fn machine() -> Machine {
 
 pub(super) fn engine() -> Node {
     let engine = Some(Engine { request: b"csr".to_vec() });
-    Node { role: Role::Worker, raft_id: None, machine: machine(), engine, ..whole_node() }
+    Node { role: Role::Worker, raft_id: None, machine: machine(), engine, ..full_node() }
 }
 
 pub(super) fn confirmed() -> ConfirmedAttributes {
@@ -32,7 +32,7 @@ pub(super) fn confirmed() -> ConfirmedAttributes {
 
 pub(super) fn confirmed_node() -> Node {
     let machine = Machine { is_rootless: true, address: Some([192, 0, 2, 7].into()), ..machine() };
-    Node { role: Role::Worker, machine, confirmed: Some(confirmed()), ..whole_node() }
+    Node { role: Role::Worker, machine, confirmed: Some(confirmed()), ..full_node() }
 }
 
 pub(super) fn described() -> WorkerDescription {
@@ -54,12 +54,12 @@ pub(super) fn issued_to_engine() -> Issued {
     Issued { request: b"csr".to_vec(), ..issued() }
 }
 
-pub(super) fn place_of_machine() -> ManagerDescription {
+pub(super) fn manager_with_machine() -> ManagerDescription {
     let machine = Machine { runs_images: true, ..machine() };
-    ManagerDescription { machine: Some(machine), ..place() }
+    ManagerDescription { machine: Some(machine), ..manager_description() }
 }
 
-pub(super) fn place() -> ManagerDescription {
+pub(super) fn manager_description() -> ManagerDescription {
     ManagerDescription {
         addr: "192.0.2.2:2377".into(),
         hostname: "host".into(),

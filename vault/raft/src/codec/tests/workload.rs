@@ -109,8 +109,10 @@ fn certificate_commands_round_trip() {
         CertAction::RequestCa(id(3), sealed(3)),
         CertAction::Sweep(4),
     ];
-    let reseal =
-        KeysAction::Reseal(vec![Resealed { what: SealedAt::Workload(id(1)), sealed: sealed(4) }]);
+    let reseal = KeysAction::Reseal(vec![Resealed {
+        location: SealedAt::Workload(id(1)),
+        sealed: sealed(4),
+    }]);
     let mut encoded = Vec::new();
     for payload in actions.map(Action::Cert).into_iter().chain([Action::Keys(reseal)]).map(payload)
     {

@@ -70,7 +70,8 @@ fn instances_and_checks_are_bounded() {
         let mut state = cluster();
         let owners: Vec<_> = (0..11).map(|n| owner(&mut state, n)).collect();
         (0..count).for_each(|n| state.registrations.insert(instance(&owners[n / 500], n, checks)));
-        let attempt = |owner: usize, n| state.require_registrable(&instance(&owners[owner], n, checks));
+        let attempt =
+            |owner: usize, n| state.require_registrable(&instance(&owners[owner], n, checks));
         assert_eq!(attempt(0, 0), Ok(()), "a replacement at {limit}");
         let refused = attempt(10, count).and_then(|()| attempt(0, count)).unwrap_err();
         assert!(refused.text.contains(limit), "{refused}");

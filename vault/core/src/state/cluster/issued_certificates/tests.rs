@@ -24,7 +24,7 @@ struct Root {
     key: KeyDocument,
     random: SystemRandom,
     cluster: String,
-    made: u8,
+    issued_count: u8,
 }
 
 impl Root {
@@ -34,11 +34,11 @@ impl Root {
         let parsed = SigningKey::parse(key.expose(), &random).unwrap();
         let plan = RootPlan { cluster, generation: 1, now_secs: NOW_SECS, serial: [9; 20] };
         let pem = issue_root(&plan, &parsed).unwrap();
-        Self { pem, key, random, cluster: cluster.to_owned(), made: 0 }
+        Self { pem, key, random, cluster: cluster.to_owned(), issued_count: 0 }
     }
 
     fn leaf(&mut self, node: NodeId, role: leaf::Role) -> String {
-        self.made += 1;
+        self.issued_count += 1;
         let leaf_key = KeyDocument::generate(&self.random).unwrap();
         let public = SigningKey::parse(leaf_key.expose(), &self.random).unwrap().public_key();
         let plan = LeafPlan {
@@ -47,7 +47,7 @@ impl Root {
             role,
             now_secs: NOW_SECS,
             lifetime_secs: 90 * DAY_SECS,
-            serial: [self.made; 20],
+            serial: [self.issued_count; 20],
         };
         let key = SigningKey::parse(self.key.expose(), &self.random).unwrap();
         issue_leaf(&plan, &public, &self.pem, &key).unwrap()
@@ -63,7 +63,9 @@ fn at_secs(secs: u64, action: Action) -> crate::state::command::Command {
 }
 
 fn first() -> CreateCluster {
-    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(create_args)) = create_cluster() else {
+        unreachable!()
+    };
     *create_args
 }
 
@@ -82,7 +84,7 @@ fn admit(root: &mut Root, n: u8, role: Role) -> Action {
 }
 
 /// Returns a cluster with its first manager (2), a second manager (3) and a worker (4).
-fn three() -> (State, Root) {
+fn three_node_cluster() -> (State, Root) {
     let CreateCluster { mut cluster, mut node } = first();
     let mut root = Root::of(cluster.id.as_str());
     cluster.root_certificate.clone_from(&root.pem);
@@ -95,13 +97,13 @@ fn three() -> (State, Root) {
     (state, root)
 }
 
-fn verified(issued: &Issued) -> Result<Option<u64>, ChainError> {
+fn verified(issued: &IssuedCertificates) -> Result<Option<u64>, ChainError> {
     issued::verify(issued.kept().map(|record| &**record), issued.count(), issued.head())
 }
 
 #[test]
 fn every_certificate_is_recorded_starting_with_the_root() {
-    let (mut state, mut root) = three();
+    let (mut state, mut root) = three_node_cluster();
     let renewed = root.leaf(node_id(4), leaf::Role::Worker);
     let renewal = IssuedCommand {
         pin: KeyPin([40; 32]),
@@ -115,7 +117,7 @@ fn every_certificate_is_recorded_starting_with_the_root() {
     state.run(4, at_secs(NOW_SECS + 60, renew));
     let node = |n, role| Subject::Node { id: node_id(n).to_string(), role };
     let subjects: Vec<_> =
-        state.issued().kept().map(|record| record.facts.subject.clone()).collect();
+        state.issued().kept().map(|record| record.summary.subject.clone()).collect();
     let expected = [
         Subject::Authority,
         node(2, leaf::Role::Manager),
@@ -125,12 +127,12 @@ fn every_certificate_is_recorded_starting_with_the_root() {
     ];
     assert_eq!(subjects, expected);
     assert_eq!(verified(state.issued()), Ok(Some(1)));
-    assert!(state.issued().is_whole());
-    assert!(state.issued().knows(CertificateSummary::of(&renewed).certificate));
+    assert!(state.issued().is_complete());
+    assert!(state.issued().contains(CertificateSummary::of(&renewed).certificate));
     assert!(
-        !state
-            .issued()
-            .knows(CertificateSummary::of(&root.leaf(node_id(4), leaf::Role::Worker)).certificate)
+        !state.issued().contains(
+            CertificateSummary::of(&root.leaf(node_id(4), leaf::Role::Worker)).certificate
+        )
     );
     // A repeated join returns the existing certificate. The newly signed one is never handed out.
     let count = state.issued().count();
@@ -140,31 +142,31 @@ fn every_certificate_is_recorded_starting_with_the_root() {
 
 #[test]
 fn chain_verifies_after_old_records_are_dropped() {
-    let mut issued = Issued::default();
+    let mut issued = IssuedCertificates::default();
     let total = u64::try_from(ISSUED_KEPT).unwrap() + 5;
     for number in 0..total {
         issued.push(Timestamp::default(), &number.to_string());
     }
     assert_eq!(
-        (issued.count(), issued.kept.len(), issued.known.len()),
+        (issued.count(), issued.kept.len(), issued.by_digest.len()),
         (total, ISSUED_KEPT, ISSUED_KEPT)
     );
-    assert!(!issued.is_whole() && !issued.knows(CertificateSummary::of("4").certificate));
-    assert!(issued.knows(CertificateSummary::of("5").certificate));
+    assert!(!issued.is_complete() && !issued.contains(CertificateSummary::of("4").certificate));
+    assert!(issued.contains(CertificateSummary::of("5").certificate));
     assert_eq!(verified(&issued), Ok(Some(6)));
     assert_eq!(issued.since(total - 2).count(), 2);
 }
 
 #[test]
 fn recent_unrecorded_certificate_is_detected() {
-    let mut complete = Issued::default();
-    let is_missing = |issued: &Issued, text: &str, issued_secs| {
-        issued.misses(CertificateSummary::of(text).certificate, issued_secs)
+    let mut complete = IssuedCertificates::default();
+    let is_missing = |issued: &IssuedCertificates, text: &str, issued_secs| {
+        issued.is_missing(CertificateSummary::of(text).certificate, issued_secs)
     };
     assert!(!is_missing(&complete, "other", NOW_SECS), "an empty log covers no time range");
     complete.push(Timestamp::from_nanos(1_000 * 1_000_000_000), "first");
     // Simulate an earlier record that has been dropped.
-    let truncated = Issued { count: complete.count + 1, ..complete.clone() };
+    let truncated = IssuedCertificates { count: complete.count + 1, ..complete.clone() };
     for (issued, text, issued_secs, expected) in [
         (&complete, "first", 1_001, false),
         (&complete, "other", 1_000, false),
@@ -178,7 +180,7 @@ fn recent_unrecorded_certificate_is_detected() {
 
 #[test]
 fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
-    let (mut state, _) = three();
+    let (mut state, _) = three_node_cluster();
     let serials = |state: &State| {
         state.issued().revoked().map(|(serial, _)| serial.to_vec()).collect::<Vec<_>>()
     };
@@ -217,18 +219,20 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
 
 #[test]
 fn single_node_restore_revokes_other_nodes_certificates() {
-    let (state, mut root) = three();
+    let (state, mut root) = three_node_cluster();
     let manager = state.node(node_id(2)).unwrap();
     let certificate = root.leaf(node_id(2), leaf::Role::Manager);
-    let restored = state.clone().alone(Node { certificate: certificate.clone(), ..Node::clone(manager) });
+    let restored = state
+        .clone()
+        .into_single_node(Node { certificate: certificate.clone(), ..Node::clone(manager) });
     assert_eq!(restored.issued().revoked().count(), 2);
-    assert!(restored.issued().knows(CertificateSummary::of(&certificate).certificate));
+    assert!(restored.issued().contains(CertificateSummary::of(&certificate).certificate));
     assert_eq!(verified(restored.issued()), Ok(Some(1)));
 }
 
 #[test]
 fn full_revocation_list_keeps_certificates_that_expire_last() {
-    let mut issued = Issued::default();
+    let mut issued = IssuedCertificates::default();
     for expiry_secs in 1..=u64::try_from(REVOKED_KEPT).unwrap() + 2 {
         let serial = expiry_secs.to_be_bytes().to_vec();
         issued.insert_revoked(serial, Revoked { at_secs: 0, expiry_secs });

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use super::after;
-use super::schedules::job_misfit;
+use super::schedules::job_problem;
 use crate::id::ServiceId;
 use crate::limits::LAG_WARN_SECS;
 use crate::schedule::JobProgress;
-use crate::secret::Versioned;
+use crate::secret::Secret;
 use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::rotation::{Rotation, RoundStep};
 use crate::service::task::{Task, TaskState};
 use crate::service::{Grant, Service};
 use crate::state::State;
-use crate::state::secret::standby::Obstacle;
+use crate::state::secret::standby::Blocker;
 use crate::time::{Timestamp, format_duration};
 use crate::words::quoted;
 
@@ -43,14 +43,14 @@ pub enum DueStep {
 /// A scheduled secret at one moment.
 struct Round<'a> {
     state: &'a State,
-    secret: &'a Versioned,
+    secret: &'a Secret,
     rotation: &'a Rotation,
     now: Timestamp,
 }
 
 impl State {
     /// Returns the step that is due for a secret, if it has a schedule.
-    pub fn due_step(&self, secret: &Versioned, now: Timestamp) -> Option<DueStep> {
+    pub fn due_step(&self, secret: &Secret, now: Timestamp) -> Option<DueStep> {
         let round = Round { state: self, secret, rotation: secret.rotation()?, now };
         let pending = secret.pending().map(|version| version.number);
         let due = match round.rotation.step {
@@ -91,7 +91,7 @@ impl<'a> Round<'a> {
                 "job {name} does not exist. Create it, or choose another with --rotate-job"
             ))
         };
-        let reason = job.map_or_else(missing, |job| job_misfit(job, self.secret));
+        let reason = job.map_or_else(missing, |job| job_problem(job, self.secret));
         reason.map_or(Ok(job), |reason| Err(Failure { service: name.to_string(), reason }))
     }
 
@@ -116,7 +116,7 @@ impl<'a> Round<'a> {
                 resume()
             ));
         }
-        state.value_misfit(secret, schedule, *now)
+        state.value_problem(secret, schedule, *now)
     }
 
     fn while_idle(&self, job: Option<&Service>) -> Option<DueStep> {
@@ -145,9 +145,9 @@ impl<'a> Round<'a> {
         }
         let holder = self.state.dependent_on_older(self.secret);
         let Some(job) = job.filter(|_| holder.is_none()) else {
-            return self.unless(holder, DueStep::Create);
+            return self.unless_blocked(holder, DueStep::Create);
         };
-        let create = || self.unless(self.earlier_run(job), DueStep::Create);
+        let create = || self.unless_blocked(self.earlier_run(job), DueStep::Create);
         // A manually written value may be wrong, so allow a rollback until the job has accepted it.
         if self.secret.current() > self.rotation.trusted_version && self.secret.versions.len() > 1 {
             return self.after_job(job, self.secret.meta.version_index, create);
@@ -157,16 +157,17 @@ impl<'a> Round<'a> {
 
     /// Finds a task of the job that may still be running. Such a task does not know about the next
     /// version, and would disable it on the server.
-    fn earlier_run(&self, job: &Service) -> Option<Obstacle> {
+    fn earlier_run(&self, job: &Service) -> Option<Blocker> {
         let state = self.state;
         // The schedule may have had another job before, which may since have been removed.
         let holders = state.holders(self.secret.id).map(|holder| holder.service);
         let is_standby = |grant: &Grant| grant.object == self.secret.id && grant.is_standby();
         let may_rotate = |service: &Service| {
-            service.spec.is_job() && service.task_specs().any(|spec| spec.grants.iter().any(is_standby))
+            service.spec.is_job()
+                && service.task_specs().any(|spec| spec.grants.iter().any(is_standby))
         };
-        let others =
-            holders.filter(|id| state.services.get(id.object()).is_none_or(|service| may_rotate(service)));
+        let others = holders
+            .filter(|id| state.services.get(id.object()).is_none_or(|service| may_rotate(service)));
         let mut tasks = others.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
 
         let task = tasks.find(|task| {
@@ -185,12 +186,13 @@ impl<'a> Round<'a> {
                 "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
             )
         };
-        Some(Obstacle { cause: Failure { service: name, reason }, is_lasting })
+        Some(Blocker { cause: Failure { service: name, reason }, is_lasting })
     }
 
     fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
-        let roll_out =
-            || self.unless(self.state.lacking_pending(self.secret), DueStep::RollOut(version));
+        let roll_out = || {
+            self.unless_blocked(self.state.lacking_pending(self.secret), DueStep::RollOut(version))
+        };
         job.map_or_else(roll_out, |job| self.after_job(job, since, roll_out))
     }
 
@@ -204,10 +206,11 @@ impl<'a> Round<'a> {
     ) -> Option<DueStep> {
         let is_new = job.spec_index > since;
         let progress = JobProgress::of(self.state, job);
-        let failure = self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
+        let failure = self.rotation.failure.as_ref().filter(|_| self.rotation.retry_at.is_some());
         if is_new && progress.completed >= job.spec.replicas {
             // If an operator repaired the job, there is no reason to wait for the next attempt.
-            let is_repaired = failure.is_some_and(|failure| failure.service == job.spec.name.as_str());
+            let is_repaired =
+                failure.is_some_and(|failure| failure.service == job.spec.name.as_str());
             if is_repaired { Some(DueStep::Report(None)) } else { next() }
         } else if is_new && failure.is_none() {
             self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
@@ -244,8 +247,10 @@ impl<'a> Round<'a> {
 
     fn after_roll_out(&self, version: u32) -> Option<DueStep> {
         let secret = self.secret;
-        let outcome = self.state.canary_outcome(secret.id).filter(|outcome| outcome.version == version);
-        let has_failed = outcome.is_some_and(|outcome| matches!(outcome.result, CanaryResult::Failed(_)));
+        let outcome =
+            self.state.canary_outcome(secret.id).filter(|outcome| outcome.version == version);
+        let has_failed =
+            outcome.is_some_and(|outcome| matches!(outcome.result, CanaryResult::Failed(_)));
         if secret.current() == version {
             Some(DueStep::Complete(version))
         } else if secret.canary_version() == Some(version) {
@@ -261,8 +266,8 @@ impl<'a> Round<'a> {
     }
 
     /// Returns `step` if there is no obstacle, and otherwise reports one that needs attention.
-    fn unless(&self, blocker: Option<Obstacle>, step: DueStep) -> Option<DueStep> {
-        let Some(Obstacle { cause, is_lasting }) = blocker else {
+    fn unless_blocked(&self, blocker: Option<Blocker>, step: DueStep) -> Option<DueStep> {
+        let Some(Blocker { cause, is_lasting }) = blocker else {
             return self.when_retry_is_due(step);
         };
         let is_late = self.now >= after(self.rotation.step_at, LAG_WARN_SECS);
@@ -279,11 +284,11 @@ impl<'a> Round<'a> {
     }
 
     fn report(&self, problem: Option<Failure>) -> Option<DueStep> {
-        (problem != self.rotation.trouble).then_some(DueStep::Report(problem))
+        (problem != self.rotation.failure).then_some(DueStep::Report(problem))
     }
 }
 
-pub(super) fn halted(secret: &Versioned, version: u32) -> Failure {
+pub(super) fn halted(secret: &Secret, version: u32) -> Failure {
     let name = quoted(&secret.name);
     let reason = format!(
         "the canary of version {version} failed and was rolled back. To try a new value: coffer secret rotate --generate {name}. To accept this one: coffer secret activate {name}@{version}"

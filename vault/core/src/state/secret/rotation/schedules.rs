@@ -7,7 +7,7 @@ use crate::secret::rotation::{
     PASSWORD_FIELD, Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX,
     Schedule, TENANT_INTERVAL_SECS_MIN, USERNAME_FIELD,
 };
-use crate::secret::{Class, Versioned, version_bytes};
+use crate::secret::{Class, Secret, version_bytes};
 use crate::service::{Follow, Grant, Mode, Service};
 use crate::state::command::{Action, Refusal, SecretAction};
 use crate::state::{Stamp, State};
@@ -18,7 +18,7 @@ impl State {
     pub(super) fn change_schedule(
         &mut self,
         stamp: &mut Stamp,
-        mut secret: Versioned,
+        mut secret: Secret,
         change: RotationChange,
     ) -> Result<(), Refusal> {
         let name = secret.name.clone();
@@ -56,15 +56,16 @@ impl State {
     fn with_schedule(
         &self,
         stamp: &Stamp,
-        secret: &Versioned,
+        secret: &Secret,
         schedule: Schedule,
     ) -> Result<Rotation, Refusal> {
-        let refuse = |reason| invalid(format!("cannot schedule secret '{}': {reason}", secret.name));
+        let refuse =
+            |reason| invalid(format!("cannot schedule secret '{}': {reason}", secret.name));
         let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
         // The job may be created later, since it cannot be granted a secret that does not exist yet.
         let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
         if let Some(reason) =
-            self.value_misfit(secret, &schedule, stamp.at).or_else(|| job_misfit(job?, secret))
+            self.value_problem(secret, &schedule, stamp.at).or_else(|| job_problem(job?, secret))
         {
             return Err(refuse(reason));
         }
@@ -74,7 +75,7 @@ impl State {
         }
         let Some(existing) = secret.rotation() else {
             let mut granted = self.services_granted(secret.id);
-            if schedule.job.is_none() && granted.any(|job| job_misfit(job, secret).is_none()) {
+            if schedule.job.is_none() && granted.any(|job| job_problem(job, secret).is_none()) {
                 let reason = "a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users";
                 return Err(refuse(reason.to_owned()));
             }
@@ -91,7 +92,7 @@ impl State {
                 step_at: stamp.at,
                 failures: 0,
                 retry_at: None,
-                trouble: None,
+                failure: None,
             });
         };
         if (&schedule.users, &schedule.job) != (&existing.schedule.users, &existing.schedule.job) {
@@ -107,7 +108,7 @@ impl State {
     fn admit_author(
         &self,
         author: &SubjectName,
-        secret: &Versioned,
+        secret: &Secret,
         schedule: &Schedule,
     ) -> Result<(), String> {
         if !self.may_schedule(author, secret, schedule, self.clock) {
@@ -127,7 +128,7 @@ impl State {
     fn cancel_round(
         &mut self,
         stamp: &mut Stamp,
-        secret: &mut Versioned,
+        secret: &mut Secret,
         rotation: &mut Rotation,
     ) -> Result<(), Refusal> {
         let before = secret.clone();
@@ -142,7 +143,7 @@ impl State {
             && let Some(name) = &rotation.schedule.job
             && let Some(job) = self.service_named(name.as_str())
             && job.spec_index > since_index
-            && job_misfit(job, secret).is_none()
+            && job_problem(job, secret).is_none()
         {
             rotation.canceled_run = Some(job.spec_index);
             self.stop_job(stamp, job.id);
@@ -151,9 +152,9 @@ impl State {
     }
 
     /// Returns the reason that a round could not generate the secret's next value.
-    pub(super) fn value_misfit(
+    pub(super) fn value_problem(
         &self,
-        secret: &Versioned,
+        secret: &Secret,
         schedule: &Schedule,
         now: Timestamp,
     ) -> Option<String> {
@@ -165,7 +166,9 @@ impl State {
             |name| FieldName::parse(name).is_ok_and(|name| current.form.has(secret.id, &name));
         let reason = if secret.is_template || self.driver(secret.id).is_some() {
             "a template, or a value that comes from a driver, cannot be generated"
-        } else if schedule.users.is_some() && !(has_field(USERNAME_FIELD) && has_field(PASSWORD_FIELD)) {
+        } else if schedule.users.is_some()
+            && !(has_field(USERNAME_FIELD) && has_field(PASSWORD_FIELD))
+        {
             "with --rotate-users, its value must have the fields \"username\" and \"password\""
         } else if current.form.is_object() && !has_field(PASSWORD_FIELD) {
             "its value has fields, but no field \"password\" to replace"
@@ -204,11 +207,7 @@ impl State {
 
     /// Returns the rights needed to perform a round manually: write and destroy versions, and run
     /// the schedule's job.
-    fn needs_of_round(
-        &self,
-        secret: &Versioned,
-        schedule: Option<&Schedule>,
-    ) -> Vec<RequiredRight> {
+    fn needs_of_round(&self, secret: &Secret, schedule: Option<&Schedule>) -> Vec<RequiredRight> {
         let mut needs = self.needs_to_update(Class::Secret, secret.id, false);
         needs.extend(self.need_on_value(Verb::Remove, Class::Secret, secret.id));
         let job = schedule.and_then(|schedule| schedule.job.as_ref());
@@ -216,11 +215,11 @@ impl State {
         needs
     }
 
-    fn needs_of_schedule(&self, secret: &Versioned, schedule: &Schedule) -> Vec<RequiredRight> {
+    fn needs_of_schedule(&self, secret: &Secret, schedule: &Schedule) -> Vec<RequiredRight> {
         let mut needs = self.needs_of_round(secret, Some(schedule));
         if schedule.every_secs < TENANT_INTERVAL_SECS_MIN {
             let purpose = "rotate more often than once an hour: that needs an admin over '*'";
-            needs.push(RequiredRight::of_all(Verb::Write, Kind::Cluster).to(purpose));
+            needs.push(RequiredRight::of_all(Verb::Write, Kind::Cluster).with_action(purpose));
         }
         needs
     }
@@ -228,7 +227,7 @@ impl State {
     pub(super) fn may_schedule(
         &self,
         author: &SubjectName,
-        secret: &Versioned,
+        secret: &Secret,
         schedule: &Schedule,
         now: Timestamp,
     ) -> bool {
@@ -260,7 +259,7 @@ impl State {
 }
 
 /// Returns the reason that a service cannot be the secret's rotation job.
-pub(super) fn job_misfit(job: &Service, secret: &Versioned) -> Option<String> {
+pub(super) fn job_problem(job: &Service, secret: &Secret) -> Option<String> {
     let name = &job.spec.name;
     let spec = &job.spec;
     if spec.mode != Mode::ReplicatedJob || spec.replicas == 0 {
@@ -286,7 +285,7 @@ pub(super) fn job_misfit(job: &Service, secret: &Versioned) -> Option<String> {
 /// again if it still applies.
 fn resumed(rotation: Rotation) -> Rotation {
     let has_failed = rotation.failures > 0 || matches!(rotation.step, RoundStep::Halted { .. });
-    Rotation { paused_index: None, trouble: rotation.trouble.filter(|_| has_failed), ..rotation }
+    Rotation { paused_index: None, failure: rotation.failure.filter(|_| has_failed), ..rotation }
 }
 
 fn started(rotation: Rotation, now: Timestamp) -> Result<Rotation, Refusal> {

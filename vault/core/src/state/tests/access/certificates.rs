@@ -29,7 +29,7 @@ fn from(profile: &str) -> CertificateGrant {
     CertificateGrant { profile: profile.into(), ..CertificateGrant::new("tls") }
 }
 
-fn by_hand(profile: &str, service: Option<&str>, name: &str) -> CertificateRequest {
+fn manual_request(profile: &str, service: Option<&str>, name: &str) -> CertificateRequest {
     CertificateRequest {
         profile: profile.into(),
         holder: Holder::User,
@@ -159,11 +159,11 @@ impl World {
 #[test]
 fn certificates_need_rights_on_profile_and_service() {
     let mut world = World::with_ca();
-    let bank_record = world.sign(by_hand("bank-tls", None, "bank.test"));
+    let bank_record = world.sign(manual_request("bank-tls", None, "bank.test"));
     world.root([issue(bank_record.clone()), create(certified("shop-old", from("bank-tls")))]);
-    let hidden = world.sign(by_hand("shop-tls", Some("bank-web"), "shop.test"));
+    let hidden = world.sign(manual_request("shop-tls", Some("bank-web"), "shop.test"));
     world.root([issue(hidden.clone())]);
-    let sign = |profile, service, name| issue(world.sign(by_hand(profile, service, name)));
+    let sign = |profile, service, name| issue(world.sign(manual_request(profile, service, name)));
     let foreign_grant = CertificateGrant { dns: vec!["bank-web".into()], ..from("default") };
     for (action, allowed) in [
         (sign("default", Some("shop-web"), "shop-web"), "lead dev ci boss"),
@@ -183,8 +183,9 @@ fn certificates_need_rights_on_profile_and_service() {
         (Action::Cert(CertAction::Advance(world.ca_version())), "boss"),
     ] {
         let sessions = ["lead", "dev", "ci", "app", "ops", "audit", "boss"].into_iter();
-        let passed: Vec<_> =
-            sessions.filter(|session| world.error_for(session, action.clone()).is_empty()).collect();
+        let passed: Vec<_> = sessions
+            .filter(|session| world.error_for(session, action.clone()).is_empty())
+            .collect();
         assert_eq!(passed.join(" "), allowed, "{action:?}");
     }
 }
@@ -192,7 +193,7 @@ fn certificates_need_rights_on_profile_and_service() {
 #[test]
 fn certificate_signed_before_a_change_is_not_recorded() {
     let world = World::with_ca();
-    let signed = world.sign(by_hand("shop-tls", None, "shop.test"));
+    let signed = world.sign(manual_request("shop-tls", None, "shop.test"));
     let [mut narrowed, mut rotated] = [world.clone(), world];
     narrowed.root([profile("shop-tls", "other.test", Some(signed.profile_version))]);
     assert!(narrowed.error_for("dev", issue(signed.clone())).contains("does not allow"));
@@ -230,7 +231,8 @@ fn only_a_confirmed_hostname_is_certified() {
     let mut world = World::with_ca().running(grant);
     let task = id_of("task").into();
     let address = Some([10, 0, 0, 3].into());
-    let request = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held: None, address };
+    let request =
+        TaskCertificateRequest { task, position: 0, csr: Vec::new(), held: None, address };
     let refusal = world.state.plan_task_certificate(node_id(3), &request, 0).unwrap_err();
     assert!(refusal.text.contains("unconfirmed"), "{refusal}");
     let reported = world.state.node(node_id(3)).unwrap().reported();
@@ -256,9 +258,16 @@ fn service_has_one_shared_key_until_removed() {
 fn root_rotation_waits_until_programs_have_reloaded() {
     let mut world = World::with_ca().running(from("default"));
     let assert_blocker = |world: &World, now_secs, text| {
-        let blockers: String =
-            world.state.rotation_blockers(now_secs).into_iter().map(|blocker| blocker.text).collect();
-        assert!(blockers.contains(text) && blockers.is_empty() == str::is_empty(text), "{blockers}");
+        let blockers: String = world
+            .state
+            .rotation_blockers(now_secs)
+            .into_iter()
+            .map(|blocker| blocker.text)
+            .collect();
+        assert!(
+            blockers.contains(text) && blockers.is_empty() == str::is_empty(text),
+            "{blockers}"
+        );
     };
     let old = Some(world.deliver());
     world.report(old, true);
@@ -269,7 +278,7 @@ fn root_rotation_waits_until_programs_have_reloaded() {
     world.report(old, true);
     assert_blocker(&world, 2, "is reloading");
     assert_blocker(&world, 60, "");
-    world.root([issue(world.sign(by_hand("shop-tls", None, "shop.test")))]);
+    world.root([issue(world.sign(manual_request("shop-tls", None, "shop.test")))]);
     world.advance();
     let new = Some(world.deliver());
     world.report(new, true);
@@ -283,21 +292,23 @@ fn root_rotation_waits_until_programs_have_reloaded() {
 
 #[test]
 fn full_quota_affects_only_its_owner_until_expiry() {
-    let mut request = by_hand("shop-tls", None, &vec!["a".repeat(60); 4].join("."));
+    let mut request = manual_request("shop-tls", None, &vec!["a".repeat(60); 4].join("."));
     (request.names, request.owner) = (vec![request.names[0].clone(); 100], "user dev".into());
     let mut records = Records::default();
     let mut record = World::with_ca().sign(request);
     for number in 0..2_000 {
-        if records.require_room(&record).is_ok() {
+        if records.require_capacity(&record).is_ok() {
             records.insert(Record { serial: serial(number), ..record.clone() });
         }
     }
-    assert!(records.require_room(&record).unwrap_err().text.starts_with("user dev has too many"));
+    assert!(
+        records.require_capacity(&record).unwrap_err().text.starts_with("user dev has too many")
+    );
     let mut swept = records.clone();
     swept.sweep(WEEK + 1, true);
-    swept.require_room(&record).unwrap();
+    swept.require_capacity(&record).unwrap();
     record.request.owner = "user ci".into();
-    records.require_room(&record).unwrap();
+    records.require_capacity(&record).unwrap();
     let mut during_hold = records.clone();
     while during_hold.needs_sweep(6 * WEEK, true) {
         during_hold.sweep(6 * WEEK, true);
@@ -312,7 +323,7 @@ fn full_quota_affects_only_its_owner_until_expiry() {
 
 #[test]
 fn renewals_spread_between_half_and_two_thirds() {
-    let record = World::with_ca().sign(by_hand("shop-tls", None, "shop.test"));
+    let record = World::with_ca().sign(manual_request("shop-tls", None, "shop.test"));
     let mut per_hour = [0; 168];
     for number in 0..10_000 {
         let window = Record { serial: serial(number), ..record.clone() }.renewal_window();
@@ -336,11 +347,12 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
         let id = id_of(&format!("task-{index}")).into();
         let Holder::Task { task, .. } = &mut record.request.holder else { unreachable!() };
         *task = id;
-        records.require_room(&record).unwrap();
+        records.require_capacity(&record).unwrap();
         records.add(Record { serial: serial(index), index, ..record });
         records.forget_task(id);
     }
-    let is_present = [healthy, serial(1_000), serial(1_999)].map(|serial| records.get(serial).is_some());
+    let is_present =
+        [healthy, serial(1_000), serial(1_999)].map(|serial| records.get(serial).is_some());
     assert_eq!(is_present, [true, false, true]);
 }
 
@@ -363,7 +375,7 @@ fn revoked_certificate_is_reported_until_the_program_reloads() {
     let new = world.deliver();
     for is_loaded in [false, true] {
         world.report(Some(new), is_loaded);
-        assert_eq!(world.state.certificate_troubles(0).unloaded.is_empty(), is_loaded);
+        assert_eq!(world.state.certificate_problems(0).unloaded.is_empty(), is_loaded);
     }
 }
 

@@ -51,9 +51,9 @@ fn growth_of_keys_is_predicted_exactly() {
     let mut world = World::of(&[]);
     for number in 1..=3 {
         let action = put(draft("a", number));
-        let expected = world.state.whole_memory_bytes() + world.state.growth(&action).memory_bytes;
+        let expected = world.state.total_memory_bytes() + world.state.growth(&action).memory_bytes;
         world.root([action]);
-        assert_eq!(world.state.whole_memory_bytes(), expected, "version {number}");
+        assert_eq!(world.state.total_memory_bytes(), expected, "version {number}");
     }
 }
 
@@ -63,7 +63,11 @@ fn recursive_delete_needs_the_right_over_its_prefix() {
     for (session, prefix, is_allowed) in
         [("dev", "shop/", true), ("dev", "shop", false), ("dev", "", false), ("one", "shop", false)]
     {
-        assert_eq!(world.error_for(session, delete_tree(prefix)).is_empty(), is_allowed, "{prefix}");
+        assert_eq!(
+            world.error_for(session, delete_tree(prefix)).is_empty(),
+            is_allowed,
+            "{prefix}"
+        );
     }
 }
 
@@ -75,7 +79,8 @@ fn listings_and_recursive_deletes_are_bounded() {
     let key = |number| KeyPut { sealed: large.clone(), ..draft(&format!("{number:05}"), 1) };
     world.root((0..=BATCH_MAX).map(key).map(put));
     let path = KeyPrefix::parse("0000").unwrap().path();
-    let list = |verb| world.state.list_keys(&Rights::root(), verb, &path, "").map(|keys| keys.len());
+    let list =
+        |verb| world.state.list_keys(&Rights::root(), verb, &path, "").map(|keys| keys.len());
     assert!(list(Verb::See) == Ok(10) && list(Verb::Read).is_err());
     assert!(world.apply(None, delete_tree("")).is_err());
     world.root([delete_tree("0")]);

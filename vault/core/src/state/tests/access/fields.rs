@@ -51,7 +51,8 @@ fn start_task() -> (TaskId, Action) {
 fn breaking_changes_are_rejected_and_name_visible_services() {
     let mut world = with_fields();
     world.root(["shop-web", "bank-web"].map(|name| create(reader(name, "a", "current"))));
-    let activate_first = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
+    let activate_first =
+        SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
     let rollback = SecretAction::Rollback(Class::Secret, vec![id_of(DB)]);
     for (action, reason) in [
         (write(3, B), "version 3 has no field \"a\""),

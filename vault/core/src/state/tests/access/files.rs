@@ -1,6 +1,6 @@
 //! Tests for policy files: parsing, assertions, planning and applying.
 
-use super::requests::asking;
+use super::requests::open_request;
 use super::*;
 use crate::access::{
     AccessRefusal, Issuer, IssuerKind, IssuerName, OidcClient, PolicyFile, Token,
@@ -53,7 +53,10 @@ fn parse_errors_give_line_number_without_echoing_content() {
         let text = format!("identity ann\r\n{line}\n\n# A team.\ngroup team ann\n");
         let error = PolicyFile::parse(&text).unwrap_err();
         let message = error.to_string();
-        assert!(error.line == 2 && message.contains(expected) && !message.contains("hunter2"), "{message}");
+        assert!(
+            error.line == 2 && message.contains(expected) && !message.contains("hunter2"),
+            "{message}"
+        );
     }
     for (line, expected) in [("grant a reader b", "outside the scope"), ("group a", "only grants")]
     {
@@ -138,7 +141,7 @@ fn only_access_changes_invalidate_a_plan() {
     let plan = world.plan(None, "scope shop-db\n").unwrap();
     let apply = || Action::Access(PolicyChange::Apply(plan.batch.clone()));
     world.root([log_in("again", "dev", None), secret("more")]);
-    world.by("ci", asking("r", "ci admin *", 1)).unwrap();
+    world.by("ci", open_request("r", "ci admin *", 1)).unwrap();
     assert_eq!(world.error_for("lead", apply()), "");
     world.root([join("team", "dev")]);
     assert!(world.error_for("lead", apply()).starts_with("access has changed since the plan"));
@@ -150,12 +153,15 @@ fn team_lead_can_apply_policy_only_within_their_scope() {
     let full_export = world.export(None);
     let scoped_export = world.export(Some("lead"));
     assert!(
-        scoped_export.starts_with("scope shop-*\ngrant app reader shop-db\n") && !scoped_export.contains("boss"),
+        scoped_export.starts_with("scope shop-*\ngrant app reader shop-db\n")
+            && !scoped_export.contains("boss"),
         "{scoped_export}"
     );
     world.apply_file(Some("lead"), &scoped_export.replace("app reader", "app developer")).unwrap();
     assert_eq!(world.export(None), full_export.replace("app reader", "app developer"));
-    for (file, expected) in [(full_export.as_str(), "scope shop-*"), ("scope bank-*", "may not see")] {
+    for (file, expected) in
+        [(full_export.as_str(), "scope shop-*"), ("scope bank-*", "may not see")]
+    {
         assert!(world.plan(Some("lead"), file).unwrap_err().text.contains(expected), "{file}");
     }
     let refusal = world.plan(Some("audit"), &scoped_export).unwrap().refusal.unwrap().text;
@@ -194,8 +200,9 @@ fn apply_preserves_tokens_and_warns_before_revoking_them() {
         from: Vec::new(),
         used_at: None,
     };
-    world
-        .root([change("bot", |change| (change.add_token, change.is_suspended) = (Some(token), Some(true)))]);
+    world.root([change("bot", |change| {
+        (change.add_token, change.is_suspended) = (Some(token), Some(true))
+    })]);
     let file = world.export(None);
     world.apply_file(None, &file.replace("identity bot", "identity bot until 2030-01-01")).unwrap();
     assert!(

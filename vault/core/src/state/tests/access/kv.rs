@@ -46,7 +46,8 @@ impl World {
     }
 
     pub(super) fn key(&self, name: &str) -> Key {
-        let seen_index = self.state.secrets().get(id_of(name)).map(|secret| secret.meta.version_index);
+        let seen_index =
+            self.state.secrets().get(id_of(name)).map(|secret| secret.meta.version_index);
         Key { name: SecretName::parse(name).unwrap(), id: id_of(name), seen: seen_index }
     }
 
@@ -72,7 +73,11 @@ impl World {
 
     fn readable(&self) -> Vec<u32> {
         let statuses = self.state.version_statuses(self.state.secrets().get(id_of(DB)).unwrap());
-        statuses.iter().filter(|status| status.is_readable(self.now)).map(|status| status.number).collect()
+        statuses
+            .iter()
+            .filter(|status| status.is_readable(self.now))
+            .map(|status| status.number)
+            .collect()
     }
 
     #[track_caller]
@@ -147,7 +152,8 @@ fn granted_secret_keeps_a_readable_version() {
 #[test]
 fn version_does_not_expire_while_it_is_granted() {
     let mut world = World::with_versions(0);
-    let delete_after = |secs| RulesChange { delete_after_secs: Some(secs), ..RulesChange::default() };
+    let delete_after =
+        |secs| RulesChange { delete_after_secs: Some(secs), ..RulesChange::default() };
     world.assert_rejects(mount("s", delete_after(u64::MAX)), "100 years");
     world.root([mount("s", delete_after(10)), secret(DB), web()]);
     world.set_rules(delete_after(99));

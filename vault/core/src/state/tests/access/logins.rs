@@ -6,7 +6,7 @@ use crate::cluster::ApiRoot;
 use crate::limits::{IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS};
 use crate::state::command::ClusterAction;
 
-pub(super) fn is_in(world: &World, session: &str) -> bool {
+pub(super) fn is_logged_in(world: &World, session: &str) -> bool {
     world.rights(session).require_login().is_ok()
 }
 
@@ -21,7 +21,7 @@ fn invitation_registers_one_key_within_15_minutes() {
     assert!(world.by("b", log_in("b", "thief", Some("code"))).is_err());
     // The response was lost, so the user runs the command again.
     assert_eq!(world.by("c", log_in("c", "key", Some("code"))), Ok(()));
-    assert_eq!(["a", "b", "c"].map(|session| is_in(&world, session)), [true, false, true]);
+    assert_eq!(["a", "b", "c"].map(|session| is_logged_in(&world, session)), [true, false, true]);
 }
 
 #[test]
@@ -35,8 +35,7 @@ fn ssh_keys_and_sessions_cannot_change_owner() {
 
 #[test]
 fn session_ends_on_logout_revocation_or_expiry() {
-    let root =
-        ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former_manager: false };
+    let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_exposed: false };
     let key = Login::SshKey(Fingerprint(bytes_of("bob")));
     let suspend = change("bob", |bob| bob.is_suspended = Some(true));
     for actions in [
@@ -50,7 +49,10 @@ fn session_ends_on_logout_revocation_or_expiry() {
     ] {
         let mut world = World::of(&["bob developer *"]);
         world.root(actions.clone());
-        assert!(!is_in(&world, "bob") && world.by("bob", secret("a")).is_err(), "{actions:?}");
+        assert!(
+            !is_logged_in(&world, "bob") && world.by("bob", secret("a")).is_err(),
+            "{actions:?}"
+        );
     }
     let mut world = World::of(&["bob developer *"]);
     world.now = world.now.plus(SESSION_NS);

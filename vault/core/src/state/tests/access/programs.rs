@@ -5,7 +5,7 @@ mod bearer;
 
 use coffer_pki::url::HttpsUrl;
 
-use super::logins::is_in;
+use super::logins::is_logged_in;
 use super::*;
 use crate::access::{
     Issuer, IssuerKind, IssuerName, JwtEntry, JwtLogin, Login, Network, OidcClient,
@@ -85,8 +85,7 @@ pub(super) fn token_login(session: &str, secret: &str, from: &str) -> Action {
 
 #[test]
 fn pipeline_session_ends_on_logout_revocation_or_expiry() {
-    let root =
-        ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former_manager: false };
+    let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_exposed: false };
     let suspend = |is_suspended| change("ci", |ci| ci.is_suspended = Some(is_suspended));
     for actions in [
         vec![Action::Access(PolicyChange::Logout(key_of("job")))],
@@ -100,7 +99,7 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
         world.root([job("job")]);
         assert_eq!(world.by("job", secret("a")), Ok(()));
         world.root(actions.clone());
-        assert!(!is_in(&world, "job"), "{actions:?}");
+        assert!(!is_logged_in(&world, "job"), "{actions:?}");
     }
     let mut world = world_of(&[]);
     world.root([job("job")]);
@@ -111,7 +110,9 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
 fn many_pipeline_jobs_do_not_evict_other_sessions() {
     let mut world = world_of(&["bob"]);
     world.root((0..1_000).map(|n| job(&n.to_string())));
-    assert!(is_in(&world, "0") && is_in(&world, "999") && is_in(&world, "bob"));
+    assert!(
+        is_logged_in(&world, "0") && is_logged_in(&world, "999") && is_logged_in(&world, "bob")
+    );
     for session in ["0", "bob"] {
         assert!(world.by(session, job(session)).is_err(), "a session cannot change owner");
     }
@@ -155,7 +156,8 @@ fn issuers_logins_and_tokens_allow_no_privilege_escalation() {
     ]);
     let other = "jwt github repository_id=2 environment=e";
     for action in [set(github()), set(corp()), trust("ci", other), token("ci", "t", HOUR)] {
-        let allowed = ["lead", "temp", "boss"].map(|session| world.by(session, action.clone()).is_ok());
+        let allowed =
+            ["lead", "temp", "boss"].map(|session| world.by(session, action.clone()).is_ok());
         assert_eq!(allowed, [false, false, true], "{action:?}");
     }
     assert!(world.by("lead", unset(corp(), true)).is_err());
@@ -180,11 +182,11 @@ fn token_works_from_its_networks_until_expired_or_removed() {
     assert!(world.apply(None, token("ci", "third", HOUR)).is_err());
     world.now = Timestamp::from_nanos(HOUR / 2);
     assert!(
-        !is_in(&world, "a")
+        !is_logged_in(&world, "a")
             && world.error_for("c", token_login("c", "short", "10.0.0.1")).contains("expired")
     );
     world.root([token("ci", "third", 48 * HOUR)]);
-    assert!(is_in(&world, "b"));
+    assert!(is_logged_in(&world, "b"));
     world.root([change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("long"))))]);
     assert!(world.state.policy().session(&key_of("b")).is_none());
     for (hours, recorded_hours) in [(1, 1), (23, 1), (25, 25)] {
@@ -243,7 +245,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
     assert_eq!(world.rights("a").identity().unwrap().name, subject("alice"));
     assert!(world.by("thief", invited("thief")).is_err());
     world.root([unset(corp(), true), set(corp())]);
-    assert!(!is_in(&world, "n") && world.state.policy().provider_groups().next().is_none());
+    assert!(!is_logged_in(&world, "n") && world.state.policy().provider_groups().next().is_none());
 }
 
 #[test]

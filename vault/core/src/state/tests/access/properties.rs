@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-use super::requests::{asking, closing};
+use super::requests::{close_request, open_request};
 use super::*;
 use crate::access::{Batch, PolicyFile, RequiredRight, Verdict as Closed};
 use crate::name::Folded;
@@ -62,11 +62,9 @@ fn world() -> impl Strategy<Value = World> {
 
 impl std::fmt::Debug for World {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let people = self
-            .state
-            .policy()
-            .identities()
-            .map(|identity| (&identity.name, &identity.groups, identity.until, identity.is_suspended));
+        let people = self.state.policy().identities().map(|identity| {
+            (&identity.name, &identity.groups, identity.until, identity.is_suspended)
+        });
         f.debug_list()
             .entries(self.state.policy().bindings().map(ToString::to_string))
             .entries(people)
@@ -81,8 +79,9 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
     let Some(identity) = rights.identity().filter(|identity| !identity.is_suspended) else {
         return Vec::new();
     };
-    let applies =
-        |binding: &&Binding| binding.subject == identity.name || identity.groups.contains(&binding.subject);
+    let applies = |binding: &&Binding| {
+        binding.subject == identity.name || identity.groups.contains(&binding.subject)
+    };
     let mut allowed = Vec::new();
     for (binding, secs) in world
         .state
@@ -100,7 +99,9 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
                 (true, Some(prefix)) => folded.starts_with(prefix),
                 (true, None) => folded == pattern,
             };
-            allowed.extend((is_match && binding.role.has(verb, kind)).then_some((time, verb, kind, name)));
+            allowed.extend(
+                (is_match && binding.role.has(verb, kind)).then_some((time, verb, kind, name)),
+            );
         }
     }
     allowed
@@ -113,7 +114,8 @@ fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
         (Verb::Use, Of::Secret),
         (Verb::Write, Of::Access),
     ];
-    let named_questions = rights.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
+    let named_questions =
+        rights.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
     named_questions.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
 }
 
@@ -139,7 +141,12 @@ fn batches() -> BoxedStrategy<Attempt> {
 }
 
 impl World {
-    fn attempt(&mut self, session: &str, sessions: &[String], attempt: Attempt) -> Result<(), Refusal> {
+    fn attempt(
+        &mut self,
+        session: &str,
+        sessions: &[String],
+        attempt: Attempt,
+    ) -> Result<(), Refusal> {
         let name = |world: &Self, session: &str| {
             world
                 .rights(session)
@@ -159,11 +166,16 @@ impl World {
                 let requester = name(self, session);
                 self.by(
                     session,
-                    asking(&id, &format!("{requester} {role} {names}"), until.secs().min(300) - 1),
+                    open_request(
+                        &id,
+                        &format!("{requester} {role} {names}"),
+                        until.secs().min(300) - 1,
+                    ),
                 )?;
                 for other in sessions {
                     let approver = name(self, other);
-                    let approved = self.by(other, closing(&id, Closed::Approved, Some(&approver)));
+                    let approved =
+                        self.by(other, close_request(&id, Closed::Approved, Some(&approver)));
                     assert!(
                         approved.is_err() || approver != requester,
                         "{requester} approved their own request"
@@ -194,7 +206,8 @@ fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Re
                     .extend(world.by(&new, log_in(&new, &new, Some("stolen"))).ok().map(|()| new));
             }
         }
-        let gained = all_rights(&world, &sessions).into_iter().find(|right| !before.contains(right));
+        let gained =
+            all_rights(&world, &sessions).into_iter().find(|right| !before.contains(right));
         prop_assert_eq!(gained, None);
         Ok(())
     })
@@ -251,7 +264,7 @@ fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
         while let Some(binding) =
             world.rights("ann").binding_for(&RequiredRight::new(Verb::Read, Of::Secret, name))
         {
-            prop_assert_eq!(world.state.judge(&world.rights("ann"), &read, world.now), Ok(()));
+            prop_assert_eq!(world.state.authorize(&world.rights("ann"), &read, world.now), Ok(()));
             world.root([Action::Access(PolicyChange::Revoke(binding.clone()))]);
         }
         prop_assert!(world.by("ann", read).is_err());
@@ -285,7 +298,10 @@ fn colluding_users_cannot_gain_new_rights() {
         [("singles", singles()), ("requests", requests()), ("batches", batches())]
     {
         assert_eq!(check_no_escalation(None, attempts.clone()), Ok(()), "{strategy}");
-        assert!(check_no_escalation(Some(Bug::GrantOutlivesGranter), attempts).is_err(), "{strategy}");
+        assert!(
+            check_no_escalation(Some(Bug::GrantOutlivesGranter), attempts).is_err(),
+            "{strategy}"
+        );
     }
 }
 
@@ -293,7 +309,9 @@ fn colluding_users_cannot_gain_new_rights() {
 fn applying_an_export_reproduces_the_policy_as_planned() {
     let verdict = check(None, (world(), world()), |(mut world, mut other)| {
         for world in [&mut world, &mut other] {
-            world.root(PEOPLE_HERE.map(|name| change(name, |change| change.is_suspended = Some(false))));
+            world.root(
+                PEOPLE_HERE.map(|name| change(name, |change| change.is_suspended = Some(false))),
+            );
         }
         let before = world.clone();
         let file = other.export(None);
@@ -323,7 +341,13 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
                 |is_gain| (0..plan.effects.listed.len()).any(|index| matches(is_gain, index));
             let was_allowed = may(&before);
             let is_allowed = may(&world);
-            prop_assert!(was_allowed == is_allowed || is_listed(is_allowed), "the plan omits {} {}/{}", verb, kind, name);
+            prop_assert!(
+                was_allowed == is_allowed || is_listed(is_allowed),
+                "the plan omits {} {}/{}",
+                verb,
+                kind,
+                name
+            );
             prop_assert!(
                 is_allowed || !is_listed(true),
                 "the plan wrongly lists {} {}/{} as gained",
@@ -398,7 +422,9 @@ fn bindings_are_additive_and_order_independent() {
         let granted = |bindings: Vec<&Binding>| {
             let mut world = world.clone();
             world.root(
-                bindings.into_iter().map(|binding| Action::Access(PolicyChange::Grant(binding.clone()))),
+                bindings
+                    .into_iter()
+                    .map(|binding| Action::Access(PolicyChange::Grant(binding.clone()))),
             );
             decisions(&world)
         };

@@ -5,34 +5,35 @@ use crate::access::{Decision, Login, RequestChange, RequestedGrant, Verdict};
 use crate::audit::attribution::Note;
 use crate::limits::IDENTITY_REQUESTS_MAX;
 
-fn asking_for(id: &str, text: &str, duration_secs: u64, reason: &str) -> Action {
+fn request_with_reason(id: &str, text: &str, duration_secs: u64, reason: &str) -> Action {
     let Binding { subject, role, names, .. } = binding(text, FOREVER);
-    let requested = RequestedGrant { subject, role, names, duration_secs, reason: Note::new(reason) };
+    let requested =
+        RequestedGrant { subject, role, names, duration_secs, reason: Note::new(reason) };
     Action::Access(PolicyChange::Request(RequestChange::Open(id_of(id), requested)))
 }
 
-pub(super) fn asking(id: &str, text: &str, duration_secs: u64) -> Action {
-    asking_for(id, text, duration_secs, "incident 7")
+pub(super) fn open_request(id: &str, text: &str, duration_secs: u64) -> Action {
+    request_with_reason(id, text, duration_secs, "incident 7")
 }
 
-pub(super) fn closing(id: &str, verdict: Verdict, decider: Option<&str>) -> Action {
-    let decision = Decision { verdict, by: decider.map(subject) };
+pub(super) fn close_request(id: &str, verdict: Verdict, decider: Option<&str>) -> Action {
+    let decision = Decision { verdict, decided_by: decider.map(subject) };
     Action::Access(PolicyChange::Request(RequestChange::Close(id_of(id), decision)))
 }
 
 fn approving(approver: &str) -> Action {
-    closing("r", Verdict::Approved, Some(approver))
+    close_request("r", Verdict::Approved, Some(approver))
 }
 
 /// Returns a cluster in which `ci` has requested read access to the shop's secrets for ten minutes.
 fn waiting() -> World {
     let mut world = shop();
-    world.by("ci", asking("r", "ci reader shop-*", 600)).unwrap();
+    world.by("ci", open_request("r", "ci reader shop-*", 600)).unwrap();
     world
 }
 
 #[track_caller]
-fn assert_says(refusal: &str, expected: &str) {
+fn assert_refusal(refusal: &str, expected: &str) {
     assert!(
         refusal.contains(expected) && refusal.is_empty() == expected.is_empty(),
         "{refusal:?}, expected {expected:?}"
@@ -51,7 +52,7 @@ fn approval_grants_the_requested_role_once_starting_now() {
     world.by("lead", approving("lead")).unwrap();
     world.now = world.later(599);
     assert!(can_read(&world));
-    assert_says(&world.error_for("boss", approving("boss")), "was already approved");
+    assert_refusal(&world.error_for("boss", approving("boss")), "was already approved");
     world.now = world.later(1);
     assert!(!can_read(&world));
 }
@@ -74,7 +75,10 @@ fn only_authorized_callers_can_close_a_request() {
         ("ci", Withdrawn, "ci", ""),
         ("lead", Withdrawn, "lead", "only ci can withdraw"),
     ] {
-        assert_says(&world.error_for(session, closing("r", verdict, Some(decider))), expected);
+        assert_refusal(
+            &world.error_for(session, close_request("r", verdict, Some(decider))),
+            expected,
+        );
     }
     let count_visible = |session| {
         world.state.policy().requests_for(&world.rights(session), None, world.now).count()
@@ -92,25 +96,25 @@ fn self_approval_is_rejected_through_any_route() {
     world.root([give("local:coffer admin *", FOREVER)]);
     for caller in [Caller::Root, Caller::Operator] {
         let refusal =
-            world.apply(local(caller), closing("r", Verdict::Approved, None)).unwrap_err();
-        assert_says(
+            world.apply(local(caller), close_request("r", Verdict::Approved, None)).unwrap_err();
+        assert_refusal(
             &refusal.to_string(),
             "cannot approve requests, because ci could be acting through them",
         );
     }
     world.root([change("ci", |change| change.add_login = Some(Login::User(node, 1000)))]);
     let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
-    assert_says(&refusal.to_string(), "cannot approve your own");
-    assert_says(&world.error_for("lead", approving("lead")), "could log in as the approver");
+    assert_refusal(&refusal.to_string(), "cannot approve your own");
+    assert_refusal(&world.error_for("lead", approving("lead")), "could log in as the approver");
 
     let mut world = waiting();
     world.root([join("admins", "ci"), give("admins admin *", FOREVER)]);
-    assert_says(&world.error_for("ci", approving("ci")), "cannot approve your own");
+    assert_refusal(&world.error_for("ci", approving("ci")), "cannot approve your own");
     world.by("ci", invite("lead", "code")).unwrap();
     world.by("puppet", log_in("puppet", "puppet", Some("code"))).unwrap();
-    assert_says(&world.error_for("puppet", approving("lead")), "could log in as the approver");
-    assert_says(
-        &world.error_for("ci", asking("s", "ci reader bank-*", 60)),
+    assert_refusal(&world.error_for("puppet", approving("lead")), "could log in as the approver");
+    assert_refusal(
+        &world.error_for("ci", open_request("s", "ci reader bank-*", 60)),
         "you do not need approval",
     );
 }
@@ -120,12 +124,18 @@ fn request_expires_after_an_hour_or_with_its_identity() {
     let assert_approval = |change: fn(&mut World), expected| {
         let mut world = waiting();
         change(&mut world);
-        assert_says(&world.error_for("lead", approving("lead")), expected);
+        assert_refusal(&world.error_for("lead", approving("lead")), expected);
     };
     assert_approval(|world| world.now = world.later(3_599), "");
     assert_approval(|world| world.now = world.later(3_600), "expire after an hour");
-    assert_approval(|world| world.root([change("ci", |change| change.is_suspended = Some(true))]), "is suspended");
-    assert_approval(|world| world.root([closing("r", Verdict::Denied, None)]), "was already denied");
+    assert_approval(
+        |world| world.root([change("ci", |change| change.is_suspended = Some(true))]),
+        "is suspended",
+    );
+    assert_approval(
+        |world| world.root([close_request("r", Verdict::Denied, None)]),
+        "was already denied",
+    );
     assert_approval(
         |world| {
             let namesake = change("ci", |change| {
@@ -141,24 +151,24 @@ fn request_expires_after_an_hour_or_with_its_identity() {
 fn invalid_modified_or_excessive_access_requests_are_rejected() {
     let mut world = waiting();
     for (action, expected) in [
-        (asking("r", "ci admin *", 600), "cannot be changed"),
-        (asking("s", "dev admin *", 600), "only for itself"),
-        (asking("s", "ci deployer shop-*", 600), "already has the deployer role"),
-        (asking("s", "ci admin *", 0), "1 s to 30 days"),
-        (asking("s", "ci admin *", 30 * 86_400 + 1), "1 s to 30 days"),
-        (asking_for("s", "ci admin *", 1, " "), "needs a reason"),
-        (asking_for("s", "ci admin *", 1, &"a".repeat(201)), "needs a reason"),
+        (open_request("r", "ci admin *", 600), "cannot be changed"),
+        (open_request("s", "dev admin *", 600), "only for itself"),
+        (open_request("s", "ci deployer shop-*", 600), "already has the deployer role"),
+        (open_request("s", "ci admin *", 0), "1 s to 30 days"),
+        (open_request("s", "ci admin *", 30 * 86_400 + 1), "1 s to 30 days"),
+        (request_with_reason("s", "ci admin *", 1, " "), "needs a reason"),
+        (request_with_reason("s", "ci admin *", 1, &"a".repeat(201)), "needs a reason"),
     ] {
-        assert_says(&world.error_for("ci", action), expected);
+        assert_refusal(&world.error_for("ci", action), expected);
     }
     for id in (1..IDENTITY_REQUESTS_MAX).map(|number| format!("r{number}")) {
-        world.by("ci", asking(&id, "ci admin *", 1)).unwrap();
-        world.by("ci", closing(&id, Verdict::Withdrawn, Some("ci"))).unwrap();
+        world.by("ci", open_request(&id, "ci admin *", 1)).unwrap();
+        world.by("ci", close_request(&id, Verdict::Withdrawn, Some("ci"))).unwrap();
     }
-    assert_says(&world.error_for("ci", asking("s", "ci admin *", 1)), "requests an hour");
-    assert_says(&world.error_for("dev", asking("s", "dev admin *", 1)), "");
+    assert_refusal(&world.error_for("ci", open_request("s", "ci admin *", 1)), "requests an hour");
+    assert_refusal(&world.error_for("dev", open_request("s", "dev admin *", 1)), "");
     world.now = world.later(3_600);
-    world.by("ci", asking("s", "ci admin *", 1)).unwrap();
+    world.by("ci", open_request("s", "ci admin *", 1)).unwrap();
     assert_eq!(world.state.policy().requests().count(), 1);
 }
 

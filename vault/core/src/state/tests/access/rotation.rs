@@ -18,7 +18,7 @@ fn act(action: RotationAction) -> Action {
     Action::Secret(SecretAction::Rotation(Box::new(action)))
 }
 
-fn ask(change: RotationChange) -> Action {
+fn change_rotation(change: RotationChange) -> Action {
     act(RotationAction::Change(id_of("shop-db"), change))
 }
 
@@ -43,14 +43,14 @@ fn write(number: u32) -> Action {
 fn due(schedule: Schedule) -> World {
     let mut world = shop();
     world.root(schedule.job.is_some().then(|| create(job())));
-    world.by("dev", ask(RotationChange::Set(schedule))).unwrap();
+    world.by("dev", change_rotation(RotationChange::Set(schedule))).unwrap();
     assert_eq!(world.take_steps(), [""; 0]);
     world.now = world.later(DAY);
     world
 }
 
 impl World {
-    fn db(&self) -> &Versioned {
+    fn db(&self) -> &Secret {
         self.state.secrets().get(id_of("shop-db")).unwrap()
     }
 
@@ -123,7 +123,7 @@ fn failed_job_is_retried_with_the_same_version() {
         world.now = world.later(delay);
         assert_eq!(world.rotation().retry_at, Some(world.now));
         assert_eq!(world.take_steps(), ["runs job shop-job"]);
-        assert!(world.rotation().trouble.is_some());
+        assert!(world.rotation().failure.is_some());
     }
     world.now = world.later(600);
     assert!(world.take_steps()[0].contains("did not finish within"));
@@ -148,18 +148,20 @@ fn earlier_run_delays_a_round_and_proves_nothing() {
 fn canceled_run_that_starts_late_delays_nothing() {
     let mut world = due(daily("shop-job"));
     world.take_steps();
-    world.root([ask(RotationChange::Cancel)]);
+    world.root([change_rotation(RotationChange::Cancel)]);
     world.start_job();
-    world.root([ask(RotationChange::Start)]);
+    world.root([change_rotation(RotationChange::Start)]);
     assert_eq!(world.take_steps(), ["stops an earlier run of job shop-job"]);
 }
 
 #[test]
 fn version_from_an_outdated_view_is_ignored() {
     let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of("shop-db")]));
-    for change in [rollback, create(following("shop-old", "1")), ask(RotationChange::Cancel)] {
+    for change in
+        [rollback, create(following("shop-old", "1")), change_rotation(RotationChange::Cancel)]
+    {
         let mut world = due(daily(""));
-        world.root([write(2), ask(RotationChange::Start)]);
+        world.root([write(2), change_rotation(RotationChange::Start)]);
         world.root([change, world.generated()]);
         assert_eq!((world.db().next, world.db().versions.len()), (3, 2));
     }
@@ -179,10 +181,11 @@ fn untested_version_can_never_be_activated() {
     for end in [RotationChange::Cancel, RotationChange::Remove] {
         let mut world = due(daily("shop-job"));
         world.take_steps();
-        for action in [write(3), activate.clone(), ask(RotationChange::Set(daily("")))] {
+        for action in [write(3), activate.clone(), change_rotation(RotationChange::Set(daily("")))]
+        {
             assert!(world.apply(None, action).unwrap_err().to_string().contains("--cancel"));
         }
-        world.root([ask(end)]);
+        world.root([change_rotation(end)]);
         assert!(world.apply(None, activate.clone()).is_err());
         assert_eq!(world.run_job(0), [""; 0]);
     }
@@ -200,13 +203,13 @@ fn failed_canary_halts_until_an_operator_decides() {
     let targets = vec![(world.db().id, VersionRef::Number(2))];
     for (decision, next) in [
         (Action::Secret(SecretAction::Activate(Class::Secret, targets, 0)), "completed: v2"),
-        (ask(RotationChange::Start), "created v3 and destroyed v2"),
+        (change_rotation(RotationChange::Start), "created v3 and destroyed v2"),
         (write(3), "abandoned"),
     ] {
         let mut world = world.clone();
         world.root([decision]);
         assert!(world.take_steps()[0].starts_with(next), "{next}");
-        assert_eq!(world.rotation().trouble, None);
+        assert_eq!(world.rotation().failure, None);
         assert!([world.db().current(), world.db().standby()].contains(&1), "{next}");
     }
 }
@@ -214,7 +217,8 @@ fn failed_canary_halts_until_an_operator_decides() {
 #[test]
 fn schedule_needs_rights_and_a_suitable_job() {
     let mut world = shop();
-    let no_standby = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-blind", "current") };
+    let no_standby =
+        ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-blind", "current") };
     world.root([create(no_standby), create(ServiceSpec { replicas: 0, ..job() })]);
     let users = Users::parse("a,b").ok();
     for (session, schedule, expected) in [
@@ -227,12 +231,12 @@ fn schedule_needs_rights_and_a_suitable_job() {
         ("dev", Schedule { users, ..daily("shop-later") }, "must have the fields"),
         ("dev", Schedule { length: 7, ..daily("") }, "--rotate-length"),
     ] {
-        let error = world.error_for(session, ask(RotationChange::Set(schedule)));
+        let error = world.error_for(session, change_rotation(RotationChange::Set(schedule)));
         assert!(error.contains(expected), "{expected}: {error}");
     }
-    world.by("boss", ask(RotationChange::Set(daily("bank-job")))).unwrap();
+    world.by("boss", change_rotation(RotationChange::Set(daily("bank-job")))).unwrap();
     assert!(world.take_steps()[0].contains("job bank-job does not exist"));
-    assert!(world.error_for("dev", ask(RotationChange::Start)).contains("bank-job"));
+    assert!(world.error_for("dev", change_rotation(RotationChange::Start)).contains("bank-job"));
     assert_ne!(world.error_for("dev", world.generated()), "");
 }
 
@@ -244,8 +248,12 @@ fn schedules_per_author_are_limited() {
         let set = RotationAction::Change(id_of(&name), RotationChange::Set(daily("")));
         world.by("dev", act(set)).unwrap();
     }
-    assert!(world.error_for("dev", ask(RotationChange::Set(daily("")))).contains("already has"));
-    world.by("lead", ask(RotationChange::Set(daily("")))).unwrap();
+    assert!(
+        world
+            .error_for("dev", change_rotation(RotationChange::Set(daily(""))))
+            .contains("already has")
+    );
+    world.by("lead", change_rotation(RotationChange::Set(daily("")))).unwrap();
 }
 
 #[test]
@@ -254,7 +262,7 @@ fn round_stops_when_its_author_loses_rights() {
     world.take_steps();
     world.root([take("dev developer shop-*")]);
     assert!(world.run_job(0).concat().ends_with("--rotate-every 1d shop-db"));
-    world.root([ask(RotationChange::Set(daily("shop-job")))]);
+    world.root([change_rotation(RotationChange::Set(daily("shop-job")))]);
     assert_eq!(world.take_steps(), ["completed: v2 is current"]);
 }
 
@@ -265,9 +273,9 @@ fn restored_round_is_paused_and_tested_again() {
     let task = world.start_job();
     world.exit(task, 0);
     let node = Node::clone(world.state.nodes().next().unwrap());
-    world.state = world.state.alone(node);
+    world.state = world.state.into_single_node(node);
     assert!(world.take_steps().concat().starts_with("stuck: it is paused"));
-    world.root([ask(RotationChange::Start)]);
+    world.root([change_rotation(RotationChange::Start)]);
     assert_eq!(world.take_steps(), ["runs job shop-job"]);
     assert!(matches!(world.rotation().step, RoundStep::Testing { version: 2, .. }));
 }
@@ -285,9 +293,9 @@ fn restored_job_does_not_run_while_paused() {
             .any(|change| matches!(change, TaskChange::Create(task) if task.service == job))
     };
     assert!(starts_job(&world));
-    world.state = world.state.alone(node);
+    world.state = world.state.into_single_node(node);
     assert!(!starts_job(&world));
-    world.root([ask(RotationChange::Start)]);
+    world.root([change_rotation(RotationChange::Start)]);
     world.take_steps();
     assert!(starts_job(&world));
 }
@@ -297,7 +305,7 @@ fn setting_the_time_back_repairs_a_schedule() {
     let mut world = due(daily("shop-job"));
     let correct_time = world.now;
     world.now = world.later(400 * DAY);
-    world.root([ask(RotationChange::Start)]);
+    world.root([change_rotation(RotationChange::Start)]);
     world.take_steps();
     world.run_job(0);
     world.set_back(correct_time);
@@ -325,7 +333,7 @@ fn manual_write_cannot_displace_a_version_in_use() {
     let mut world = due(daily("shop-job"));
     world.root([write(2), create(following("shop-old", "1"))]);
     assert!(world.apply(None, write(3)).unwrap_err().to_string().contains("would disable it"));
-    world.root([ask(RotationChange::Remove), write(3)]);
+    world.root([change_rotation(RotationChange::Remove), write(3)]);
 }
 
 #[test]
@@ -333,7 +341,7 @@ fn round_waits_for_the_schedules_former_job() {
     let mut world = due(daily("shop-job"));
     let task = world.start_job();
     let other = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-new", "standby") };
-    world.root([create(other), ask(RotationChange::Set(daily("shop-new")))]);
+    world.root([create(other), change_rotation(RotationChange::Set(daily("shop-new")))]);
     assert_eq!(world.take_steps(), ["started"]);
     world.exit(task, 0);
     assert_eq!(world.take_steps(), ["created v2", "runs job shop-new"]);
@@ -345,7 +353,7 @@ fn repaired_job_gets_its_full_timeout() {
     world.take_steps();
     world.root([update(ServiceSpec { replicas: 0, ..job() })]);
     world.take_steps();
-    assert_eq!(world.rotation().trouble.as_ref().unwrap().service, "shop-job");
+    assert_eq!(world.rotation().failure.as_ref().unwrap().service, "shop-job");
     world.now = world.later(DAY);
     world.root([update(job())]);
     assert_eq!(world.take_steps(), ["is no longer stuck"]);
@@ -354,8 +362,8 @@ fn repaired_job_gets_its_full_timeout() {
 #[test]
 fn recreated_schedule_must_specify_its_job() {
     let mut world = due(daily("shop-job"));
-    world.root([ask(RotationChange::Remove)]);
-    let refusal = world.apply(None, ask(RotationChange::Set(daily("")))).unwrap_err();
+    world.root([change_rotation(RotationChange::Remove)]);
+    let refusal = world.apply(None, change_rotation(RotationChange::Set(daily("")))).unwrap_err();
     assert!(refusal.to_string().contains("Pass --rotate-job"));
 }
 
@@ -374,7 +382,7 @@ fn wrong_manual_value_can_still_be_rolled_back() {
 #[test]
 fn failed_run_outside_a_round_is_reported() {
     let mut world = shop();
-    world.root([ask(RotationChange::Set(daily("shop-job"))), create(job())]);
+    world.root([change_rotation(RotationChange::Set(daily("shop-job"))), create(job())]);
     assert!(world.run_job(1).concat().starts_with("stuck: the last run of job shop-job failed"));
     assert_eq!(world.run_job(0), ["is no longer stuck"]);
 }

@@ -37,7 +37,8 @@ fn quota_uses_broadest_prefix_and_counts_pending_changes() {
     world.root([invite("sub", "sub"), log_in("sub", "sub", Some("sub"))]);
     world.by("lead", give("sub developer shop-a-*", FOREVER)).unwrap();
     let action = create(ServiceSpec { replicas: 5, ..reading("shop-a-web", &[]) });
-    let prefixes = |session| world.state.charged_prefixes(&world.rights(session), &action, world.now);
+    let prefixes =
+        |session| world.state.charged_prefixes(&world.rights(session), &action, world.now);
     assert_eq!(prefixes("boss"), []);
     let [prefix] = &prefixes("sub")[..] else { panic!("expected exactly one charged prefix") };
     let growth = world.state.growth(&action);
@@ -47,7 +48,10 @@ fn quota_uses_broadest_prefix_and_counts_pending_changes() {
         world.state.check_prefix_share(prefix, growth, &in_flight, share)
     };
     assert_eq!([check_share("bank-*", 7), check_share("shop-b-*", 12)], [Ok(()), Ok(())]);
-    assert_eq!(check_share("shop-b-*", 11), Err(CapacityError::TaskShare { asked: 12, share: 11 }));
+    assert_eq!(
+        check_share("shop-b-*", 11),
+        Err(CapacityError::TaskShare { requested: 12, share: 11 })
+    );
 }
 
 #[test]
@@ -87,7 +91,8 @@ fn command_cost_grows_with_affected_objects_and_tasks() {
     };
     let large_batch =
         Action::Secret(SecretAction::Create(Class::Secret, vec![new_secret(0, "shop-new"); 1_000]));
-    let actions = [secret("shop-new"), rotate("shop-db"), large_batch, create(reading("shop-new", &[]))];
+    let actions =
+        [secret("shop-new"), rotate("shop-db"), large_batch, create(reading("shop-new", &[]))];
     assert_eq!(actions.map(|action| state.cost(&action)), [1, 5, COST_MAX, COST_MAX]);
 }
 

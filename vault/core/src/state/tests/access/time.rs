@@ -1,6 +1,6 @@
 //! Tests for holds after a jump in time, and for setting the time back.
 
-use super::logins::is_in;
+use super::logins::is_logged_in;
 use super::programs::{token, token_login};
 use super::trash::{trash, with_deleted};
 use super::*;
@@ -90,7 +90,7 @@ fn setting_back_restores_only_credentials_from_before_the_jump() {
         world.root([Action::Access(PolicyChange::Logout(key_of("left")))]);
         let correct_time = world.later(10);
         world.tick(jump, 0);
-        assert!(!is_in(&world, "dev"));
+        assert!(!is_logged_in(&world, "dev"));
         world.add_token("late", "late", 30 * DAY);
         world.root([log_in("during", "dev", None), give("dev reader bank-*", world.later(HOUR))]);
         let revived = world.state.revived_at(world.now, correct_time).listed;
@@ -102,7 +102,10 @@ fn setting_back_restores_only_credentials_from_before_the_jump() {
 
         world.set_back(correct_time);
         assert!(!world.is_on_hold());
-        assert_eq!(["dev", "during", "left"].map(|key| is_in(&world, key)), [true, true, false]);
+        assert_eq!(
+            ["dev", "during", "left"].map(|key| is_logged_in(&world, key)),
+            [true, true, false]
+        );
         assert!(world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
         world.now = world.later(HOUR);
         assert!(!world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
@@ -200,7 +203,8 @@ fn stamp_from_an_earlier_era_cannot_raise_the_time() {
     let correct_time = world.now;
     world.tick(400 * DAY, 0);
     let stale_command = |action| at(world.now.nanos(), action);
-    let [write, grant] = [stale_command(secret("new")), stale_command(give("dev reader bank-*", world.later(HOUR)))];
+    let [write, grant] =
+        [stale_command(secret("new")), stale_command(give("dev reader bank-*", world.later(HOUR)))];
     world.set_back(correct_time);
     assert!(matches!(world.state.run(1_000, write), Outcome::Created(_)));
     assert!(matches!(world.state.run(1_001, grant), Outcome::Refused(_)));

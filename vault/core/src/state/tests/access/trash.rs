@@ -125,7 +125,8 @@ fn stale_purge_keeps_a_secret_that_was_removed_again() {
     let ids = vec![id_of("a")];
     let seen_index = world.state.index();
     world.root([trash(TrashStep::Undelete, &["a"]), remove("a")]);
-    let stale = SecretAction::Trash(TrashChange { ids, seen: seen_index, step: TrashStep::MakeRoom(None) });
+    let stale =
+        SecretAction::Trash(TrashChange { ids, seen: seen_index, step: TrashStep::MakeRoom(None) });
     assert_eq!(world.apply(None, Action::Secret(stale)), Err(Refusal::OutOfSequence));
 }
 
@@ -141,7 +142,7 @@ fn memory_pressure_purges_same_teams_oldest_secrets() {
     ] {
         let error = CapacityError::Memory { used: 1_000 + excess, budget: 1_000 };
         let expected: Vec<_> = expected.iter().map(|name| id_of(name)).collect();
-        assert_eq!(world.state.plan_room(name, error), expected, "{name} {excess}");
+        assert_eq!(world.state.plan_purge(name, error), expected, "{name} {excess}");
     }
 }
 
@@ -170,8 +171,8 @@ fn memory_pressure_skips_other_teams_in_same_mount() {
         World::of(&["tool developer p/*", "ci deployer p/ci/*", "bank developer p/bank/*"]);
     world.root(["p/bank/a", "p/a"].into_iter().flat_map(|name| [secret(name), remove(name)]));
     let error = CapacityError::Memory { used: 1_001, budget: 1_000 };
-    assert_eq!(world.state.plan_room("p/ci/*", error), []);
-    assert_eq!(world.state.plan_room("p/*", error), [id_of("p/a")]);
+    assert_eq!(world.state.plan_purge("p/ci/*", error), []);
+    assert_eq!(world.state.plan_purge("p/*", error), [id_of("p/a")]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub(in crate::api) fn is_template(manager: &Manager, key: ValueKey) -> bool {
 
 /// Renders the templates in a task's container spec. On failure, every string that could be a
 /// template is left empty.
-pub(in crate::api) async fn fill(
+pub(in crate::api) async fn render_templates(
     manager: &Arc<Manager>,
     id: TaskId,
     node: NodeId,
@@ -43,7 +43,10 @@ pub(in crate::api) async fn fill(
         let references =
             if key.class.is_secret() { &mut container.secrets } else { &mut container.configs };
         let is_match = |reference: &&mut ValueReference| reference.id == wire_id(*key);
-        references.iter_mut().filter(is_match).for_each(|reference| reference.id = own_id(*key, id));
+        references
+            .iter_mut()
+            .filter(is_match)
+            .for_each(|reference| reference.id = task_scoped_id(*key, id));
     }
     let originals: Vec<String> = texts(container).map(|(text, _)| text.clone()).collect();
     let is_variable: Vec<bool> = texts(container).map(|(_, is_variable)| is_variable).collect();
@@ -54,7 +57,7 @@ pub(in crate::api) async fn fill(
     texts(container).for_each(|(text, _)| text.clear());
     let recipient =
         recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
-    let values = open(manager, task.files().filter(|_| needs_values))?;
+    let values = decrypt_values(manager, task.files().filter(|_| needs_values))?;
     let task = task.clone();
     let rendered = recipient.fill(move |renderer| {
         let texts = originals
@@ -63,7 +66,7 @@ pub(in crate::api) async fn fill(
             .map(|(text, is_variable)| literal(renderer, text, *is_variable));
         Ok::<_, RenderError>((
             texts.collect::<Result<Vec<_>, _>>()?,
-            fill_values(renderer, id, &task, &values)?,
+            render_values(renderer, id, &task, &values)?,
         ))
     });
     let (literals, rendered) = rendered.await.map_err(|error| chain(&error))?;
@@ -71,7 +74,7 @@ pub(in crate::api) async fn fill(
     Ok(rendered)
 }
 
-fn own_id(key: ValueKey, task: TaskId) -> String {
+fn task_scoped_id(key: ValueKey, task: TaskId) -> String {
     format!("{}.{task}", wire_id(key))
 }
 
@@ -103,13 +106,13 @@ fn recipient(manager: &Manager, id: TaskId, node: NodeId, task: &Assignment) -> 
             task: id,
             spec: task.spec.clone()?,
             facts: task.facts.clone(),
-            here: TemplateNode { node_id: node.id.to_string(), hostname: node.hostname.clone() },
+            node: TemplateNode { node_id: node.id.to_string(), hostname: node.hostname.clone() },
             platform: Some((node.machine.os.clone(), node.machine.architecture.clone())),
         })
     })
 }
 
-fn open(
+fn decrypt_values(
     manager: &Arc<Manager>,
     keys: impl Iterator<Item = ValueKey>,
 ) -> Result<BTreeMap<ValueKey, Value>, String> {
@@ -122,7 +125,7 @@ fn open(
     Ok(values)
 }
 
-fn fill_values(
+fn render_values(
     renderer: &Renderer<'_>,
     id: TaskId,
     task: &Assignment,
@@ -137,7 +140,10 @@ fn fill_values(
     let granted_values: Vec<_> = granted_values.collect();
     let templates = values.iter().filter(|(_, value)| value.is_template);
     let render = |(key, value): (&ValueKey, _)| {
-        Ok(((key.class, own_id(*key, id)), renderer.value(key.class, value, &granted_values)?.value))
+        Ok((
+            (key.class, task_scoped_id(*key, id)),
+            renderer.value(key.class, value, &granted_values)?.value,
+        ))
     };
     templates.map(render).collect()
 }

@@ -10,7 +10,7 @@ use coffer_core::audit::Log;
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::PAGE_RECORDS_MAX;
 use coffer_proto::v1;
-use coffer_proto::v1::audit_answer::Answer;
+use coffer_proto::v1::audit_response::Part;
 use futures_util::future::join_all;
 use prost::Message as _;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ const SEEN_MAX: usize = 16_384;
 
 /// One log on one node, and the read position in it.
 pub(super) struct Source {
-    pub holder: AuditNode,
+    pub node: AuditNode,
     pub log: &'static str,
     filter: v1::AuditFilter,
     /// The next record number to request. `None` means the oldest, or the newest when reading
@@ -40,7 +40,7 @@ pub(super) struct Source {
     is_done: bool,
     /// While the node is unreachable, the time at which a `--follow` query retries it.
     retry_at: Option<Instant>,
-    has_answered: bool,
+    has_responded: bool,
 }
 
 impl Source {
@@ -54,7 +54,7 @@ impl Source {
         let next = after.map(|number| number.saturating_add(1));
         let buffer = VecDeque::new();
         Self {
-            holder: node,
+            node,
             log,
             filter,
             next,
@@ -62,14 +62,14 @@ impl Source {
             buffer,
             is_done: false,
             retry_at: None,
-            has_answered: false,
+            has_responded: false,
         }
     }
 
     /// Skips syncing the log before the first page. Use this only for lookups that can tolerate
     /// missing the last second of records.
     pub(super) fn without_sync(self) -> Self {
-        Self { has_answered: true, ..self }
+        Self { has_responded: true, ..self }
     }
 
     pub(super) fn key(node: &AuditNode, log: &str) -> String {
@@ -89,13 +89,13 @@ impl Source {
 
     /// Fetches pages until a record is buffered or the log is exhausted. Returns any notices for
     /// the reader.
-    async fn fill(&mut self, nodes: &Nodes, backwards: bool, limit: u32) -> Vec<Answer> {
+    async fn fill(&mut self, nodes: &Nodes, backwards: bool, limit: u32) -> Vec<Part> {
         let mut notices = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
             let from = self.next.unwrap_or(if backwards { u64::MAX } else { 0 });
             let log = self.log.to_owned();
             let filter = Some(self.filter.clone());
-            let sync = !self.has_answered;
+            let sync = !self.has_responded;
             let request = v1::AuditPageRequest {
                 node: String::new(),
                 log,
@@ -106,15 +106,14 @@ impl Source {
                 sync,
             };
             let start = Instant::now();
-            match nodes.page(&self.holder, request).await {
+            match nodes.page(&self.node, request).await {
                 Ok(page) => {
                     notices.extend(self.gap(&page).filter(|_| !backwards));
                     self.take(page, backwards);
                 }
                 Err(reason) => {
-                    let text =
-                        format!("records from {} are missing: {reason}", self.holder.hostname);
-                    notices.extend(self.retry_at.is_none().then_some(Answer::Missing(text)));
+                    let text = format!("records from {} are missing: {reason}", self.node.hostname);
+                    notices.extend(self.retry_at.is_none().then_some(Part::Missing(text)));
                     // Back off so that a hung node delays the others at most a quarter of the time.
                     let pause = Duration::from_secs(1) + 3 * start.elapsed();
                     (self.retry_at, self.is_done) = (Some(Instant::now() + pause), true);
@@ -124,15 +123,15 @@ impl Source {
         notices
     }
 
-    fn gap(&self, page: &v1::AuditPage) -> Option<Answer> {
-        let name = &self.holder.hostname;
+    fn gap(&self, page: &v1::AuditPage) -> Option<Part> {
+        let name = &self.node.hostname;
         let log = self.log;
         let Some(next) = self.next else {
             let since = Timestamp::from_nanos(page.first_at).to_second();
             let text =
                 format!("'{log}' on {name} only goes back to {since}: older records were dropped");
             return (page.first > 1 && page.first_at > self.filter.since)
-                .then_some(Answer::Notice(text));
+                .then_some(Part::Notice(text));
         };
         let text = if next < page.first {
             format!(
@@ -148,7 +147,7 @@ impl Source {
         } else {
             return None;
         };
-        Some(Answer::Missing(text))
+        Some(Part::Missing(text))
     }
 
     fn take(&mut self, page: v1::AuditPage, backwards: bool) {
@@ -160,7 +159,7 @@ impl Source {
         let is_exhausted = if backwards { page.next < page.first.max(1) } else { page.next > end };
         (self.next, self.is_done) =
             (Some(page.next.min(end.saturating_add(1))), is_exhausted || is_stuck);
-        (self.retry_at, self.has_answered) = (None, true);
+        (self.retry_at, self.has_responded) = (None, true);
         self.buffer = page.records.into_iter().filter(|record| record.number <= end).collect();
     }
 }
@@ -179,7 +178,7 @@ pub(super) struct Merge {
     pub sources: Vec<Source>,
     pub is_backwards: bool,
     /// Notices that have not yet been sent to the reader.
-    pub notices: Vec<Answer>,
+    pub notices: Vec<Part>,
     /// The times of the repeat counts that `step_back` has read but not yet returned.
     passed_counts: BinaryHeap<i64>,
     hasher: RandomState,
@@ -199,7 +198,7 @@ impl Merge {
         let source = self.sources.get_mut(index)?;
         let record = source.buffer.pop_front()?;
         let log = Log::parse_rescued(source.log).map_or(source.log, Log::name).to_owned();
-        let source = source.holder.name().to_owned();
+        let source = source.node.name().to_owned();
         if let Some(digest) = self.digest(&record) {
             self.seen.insert(digest);
             self.seen_in_order.push_back(digest);
@@ -235,8 +234,11 @@ impl Merge {
             let heads = self.sources.iter().enumerate();
             let heads = heads.filter_map(|(index, source)| Some((index, source.buffer.front()?)));
             let sort_key = |(_, record): &(usize, &v1::AuditRecord)| (record.at, record.index);
-            let (index, record) =
-                if self.is_backwards { heads.max_by_key(sort_key) } else { heads.min_by_key(sort_key) }?;
+            let (index, record) = if self.is_backwards {
+                heads.max_by_key(sort_key)
+            } else {
+                heads.min_by_key(sort_key)
+            }?;
             let is_seen = self.digest(record).is_some_and(|digest| self.seen.contains(&digest));
             if !is_seen && !self.is_refusal_from_other_manager(index, record) {
                 return Some(index);
@@ -257,12 +259,12 @@ impl Merge {
     fn is_refusal_from_other_manager(&self, index: usize, record: &v1::AuditRecord) -> bool {
         let is_origin = |source: &Source| {
             source.log == Log::Calls.name()
-                && source.holder.name() == record.node
+                && source.node.name() == record.node
                 && source.retry_at.is_none()
         };
         record.index != 0
             && record.outcome != 0
-            && self.sources.get(index).is_some_and(|source| source.holder.name() != record.node)
+            && self.sources.get(index).is_some_and(|source| source.node.name() != record.node)
             && self.sources.iter().any(is_origin)
     }
 
@@ -309,7 +311,7 @@ impl Merge {
     /// Returns a cursor from which the query can be resumed.
     pub(super) fn cursor(&self) -> v1::AuditCursor {
         let to_position = |source: &Source| {
-            Some((Source::key(&source.holder, source.log), source.position()?.saturating_sub(1)))
+            Some((Source::key(&source.node, source.log), source.position()?.saturating_sub(1)))
         };
         let sources = self.sources.iter().filter(|source| !source.is_used_up());
         v1::AuditCursor { numbers: sources.filter_map(to_position).collect() }

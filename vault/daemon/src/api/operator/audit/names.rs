@@ -39,7 +39,9 @@ fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
     let id = ObjectId::parse(text).ok()?;
     let (kind, name) = (state.secrets().get(id).map(|secret| ("secret", secret.name.to_string())))
         .or_else(|| state.configs().get(id).map(|config| ("config", config.name.to_string())))
-        .or_else(|| state.services().get(id).map(|service| ("service", service.spec.name.to_string())))
+        .or_else(|| {
+            state.services().get(id).map(|service| ("service", service.spec.name.to_string()))
+        })
         .or_else(|| state.node(NodeId::from(id)).map(|node| ("node", node.hostname.clone())))?;
     Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })
 }
@@ -122,13 +124,13 @@ impl Names {
             let changes = Log::Changes;
             let reads = Log::Reads;
             let logs = [changes.name(), changes.rescued_name(), reads.name(), reads.rescued_name()];
-            let source =
-                |log| Source::new(node.clone(), log, filter.clone(), None).without_sync();
+            let source = |log| Source::new(node.clone(), log, filter.clone(), None).without_sync();
             let mut merge = Merge::backwards(logs.map(source).into());
             while objects.len() < max
                 && let Some(record) = merge.next(nodes).await
             {
-                let is_match = |object: &v1::AuditObject| object.id == reference || object.name == reference;
+                let is_match =
+                    |object: &v1::AuditObject| object.id == reference || object.name == reference;
                 let object = record.objects.into_iter().find(is_match);
                 objects.extend(object.filter(|object| !objects.contains(object)));
             }

@@ -14,7 +14,7 @@ use coffer_manager::client::audit::OPENS;
 use coffer_manager::client::peers::line;
 use coffer_os::clock;
 use coffer_proto::v1;
-use coffer_proto::v1::audit_answer::Answer;
+use coffer_proto::v1::audit_response::Part;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
@@ -31,14 +31,14 @@ const VALUE_BYTES_MAX: usize = PATH_BYTES_MAX;
 /// The number of records between cursors in a long response.
 const CURSOR_EVERY: usize = 1_000;
 
-type Sender = mpsc::Sender<Result<v1::AuditAnswer, Status>>;
+type Sender = mpsc::Sender<Result<v1::AuditResponse, Status>>;
 
 pub(super) struct Query {
     nodes: Nodes,
     names: Names,
     merge: Merge,
     /// The node to query, or `None` for all nodes.
-    only: Option<AuditNode>,
+    node: Option<AuditNode>,
     logs: Vec<&'static str>,
     filter: v1::AuditFilter,
     limit: usize,
@@ -69,8 +69,8 @@ impl Query {
         let filter = parse_filter(&request, &nodes, &mut names).await?;
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
-            Self { nodes, names, merge, only: node, logs, filter, limit, follow: request.follow };
-        query.merge.notices = query.blind_spots().into_iter().map(Answer::Notice).collect();
+            Self { nodes, names, merge, node, logs, filter, limit, follow: request.follow };
+        query.merge.notices = query.blind_spots().into_iter().map(Part::Notice).collect();
         let after = request.after.unwrap_or_default().numbers.into_iter().collect();
         query.find_sources(&after);
         query.add_rescued(&after);
@@ -102,16 +102,16 @@ impl Query {
             .merge
             .sources
             .drain(..)
-            .map(|source| (Source::key(&source.holder, source.log), source))
+            .map(|source| (Source::key(&source.node, source.log), source))
             .collect();
-        for node in self.only.clone().map_or_else(|| self.nodes.all(), |node| vec![node]) {
+        for node in self.node.clone().map_or_else(|| self.nodes.all(), |node| vec![node]) {
             for log in self.logs.iter().filter(|log| node.is_manager || **log == OPENS) {
                 let key = Source::key(&node, log);
                 let filter = &self.filter;
                 let after = after.get(&key).copied();
                 let new_source = || Source::new(node.clone(), log, filter.clone(), after);
                 let mut source = existing.remove(&key).unwrap_or_else(new_source);
-                source.holder = node.clone();
+                source.node = node.clone();
                 self.merge.sources.push(source);
             }
         }
@@ -122,9 +122,9 @@ impl Query {
     fn add_rescued(&mut self, after: &BTreeMap<String, u64>) {
         let rescued_source = |source: &Source| {
             let log = Log::parse(source.log)?.rescued_name();
-            let number = after.get(&Source::key(&source.holder, log)).copied();
+            let number = after.get(&Source::key(&source.node, log)).copied();
             (after.is_empty() || number.is_some())
-                .then(|| Source::new(source.holder.clone(), log, self.filter.clone(), number))
+                .then(|| Source::new(source.node.clone(), log, self.filter.clone(), number))
         };
         let sources: Vec<_> = self.merge.sources.iter().filter_map(rescued_source).collect();
         self.merge.sources.extend(sources);
@@ -132,7 +132,7 @@ impl Query {
 
     /// Streams the results until the reader disconnects. A slow reader does not delay the manager's
     /// shutdown.
-    pub(super) async fn answer(mut self, reader: Sender) {
+    pub(super) async fn stream_results(mut self, reader: Sender) {
         let stopped = self.nodes.ended();
         tokio::select! {
             _ = self.send_all(&reader) => return,
@@ -152,13 +152,16 @@ impl Query {
         let mut cursor = None;
         loop {
             let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
-            if next.as_ref().is_some_and(|record| record.at < tail_at && is_repeat_count(&record.log, record)) {
+            if next
+                .as_ref()
+                .is_some_and(|record| record.at < tail_at && is_repeat_count(&record.log, record))
+            {
                 continue;
             }
             let is_round_over = next.is_none();
             if let Some(mut record) = next {
                 self.names.fill(&self.nodes, &mut record).await;
-                self.send(reader, Some(Answer::Record(record))).await?;
+                self.send(reader, Some(Part::Record(record))).await?;
                 sent += 1;
             }
             if is_round_over || sent % CURSOR_EVERY == 0 {
@@ -200,13 +203,13 @@ impl Query {
         self.merge.peek(&self.nodes).await;
         let cursor = self.merge.cursor();
         let is_new = last.replace(cursor.clone()).as_ref() != Some(&cursor);
-        self.send(reader, is_new.then_some(Answer::Cursor(cursor))).await
+        self.send(reader, is_new.then_some(Part::Cursor(cursor))).await
     }
 
     /// Sends any pending notices, followed by the given item.
-    async fn send(&mut self, reader: &Sender, message: Option<Answer>) -> Option<()> {
+    async fn send(&mut self, reader: &Sender, message: Option<Part>) -> Option<()> {
         for message in std::mem::take(&mut self.merge.notices).into_iter().chain(message) {
-            reader.send(Ok(v1::AuditAnswer { answer: Some(message) })).await.ok()?;
+            reader.send(Ok(v1::AuditResponse { part: Some(message) })).await.ok()?;
         }
         Some(())
     }
@@ -233,7 +236,9 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<AuditNode>, Status> {
 /// Parses the names of the logs to read.
 fn parse_logs(requested: &[String]) -> Result<Vec<&'static str>, Status> {
     let known_logs = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
-    if requested.is_empty() || !requested.iter().all(|log| known_logs.clone().any(|name| name == log)) {
+    if requested.is_empty()
+        || !requested.iter().all(|log| known_logs.clone().any(|name| name == log))
+    {
         return Err(Status::invalid_argument(
             "expected one or more of these logs: changes, reads, calls, opens",
         ));
@@ -258,7 +263,11 @@ async fn parse_filter(
         filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
     }
     for subject in request.who.iter().filter(|_| request.logs.iter().any(|log| log == OPENS)) {
-        let services = names.find(nodes, subject).await.into_iter().filter(|service| service.kind == "service");
+        let services = names
+            .find(nodes, subject)
+            .await
+            .into_iter()
+            .filter(|service| service.kind == "service");
         filter.who.extend(services.map(|service| service.id));
     }
     for reference in &request.objects {

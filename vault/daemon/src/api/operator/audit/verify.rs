@@ -52,7 +52,10 @@ pub(super) async fn managers(
         response.logs.extend(result.logs);
         response.problems.extend(result.problems);
     }
-    for orphan in checkpoints.iter().filter(|checkpoint| !state.managers().any(|node| node.id == checkpoint.node)) {
+    for orphan in checkpoints
+        .iter()
+        .filter(|checkpoint| !state.managers().any(|node| node.id == checkpoint.node))
+    {
         response.problems.push(format!(
             "node {} is no longer a manager: its checkpoints cannot be checked",
             orphan.node
@@ -82,7 +85,7 @@ fn parse_checkpoints(
         )));
     }
     let cluster = state.cluster().filter(|_| !lines.is_empty());
-    let key = cluster.and_then(|cluster| manager.open_own(cluster, Kind::AuditKey).ok());
+    let key = cluster.and_then(|cluster| manager.open_internal(cluster, Kind::AuditKey).ok());
     let parse =
         |line: &String| Checkpoint::parse(line, key.as_ref().ok_or(CheckpointError::Signature)?);
     lines
@@ -108,7 +111,10 @@ async fn verify_one(
     )];
     let signed = checkpoints.iter().filter(|checkpoint| checkpoint.node == node.id);
     expected.extend(signed.map(|checkpoint| {
-        (checkpoint.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() }), checkpoint.at)
+        (
+            checkpoint.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() }),
+            checkpoint.at,
+        )
     }));
     let numbers =
         expected.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
@@ -119,7 +125,9 @@ async fn verify_one(
         Err(status) => {
             let problem =
                 if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
-            response.problems.push(format!("the audit log of {name} {problem}: {}", reason(&status)));
+            response
+                .problems
+                .push(format!("the audit log of {name} {problem}: {}", reason(&status)));
             return response;
         }
     };
@@ -133,10 +141,13 @@ async fn verify_one(
         });
         let problems: Vec<String> =
             losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
-        let is_relevant =
-            |finding: &Finding| (finding.node, finding.log) == (node.id, log) && finding.is_recent(now.secs());
+        let is_relevant = |finding: &Finding| {
+            (finding.node, finding.log) == (node.id, log) && finding.is_recent(now.secs())
+        };
         let is_intact = problems.is_empty()
-            && !state.cluster().is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
+            && !state
+                .cluster()
+                .is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
         let Chain { first, first_at, head, .. } =
             reports.first().map(|reports| log.of(reports).chain).unwrap_or_default();
         let hostname = name.clone();

@@ -128,7 +128,7 @@ fn add_requests(
     pending.sort_by_key(|request| request.until);
     overview.request_count = count(pending.len());
     for request in pending.iter().take(ENTRIES_MAX) {
-        let binding = binding_to(&request.wanted.binding(now));
+        let binding = binding_to(&request.grant.binding(now));
         overview.requests.push(v1::Binding { until: nanos(request.until), ..binding });
     }
 }
@@ -148,7 +148,8 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
         let (kind, name) = certificate.object.split_once(' ')?;
         let kind = Kind::parse(kind).ok()?;
         let expires_at = from_secs(certificate.validity.not_after_secs);
-        (expires_at > now && rights.may(Verb::See, kind, name)).then(|| entry(kind, name, expires_at, true))
+        (expires_at > now && rights.may(Verb::See, kind, name))
+            .then(|| entry(kind, name, expires_at, true))
     });
     secrets.chain(certificates).collect()
 }
@@ -167,12 +168,13 @@ impl IssuedCertificates {
         self.0.take_if(|(cached_at, _)| cached_at.elapsed() >= CERTIFICATES_INTERVAL);
         let (_, expiries) = self.0.get_or_insert_with(|| {
             let entries = Timeline::of(state, rights, &[], now.secs()).entries.into_iter();
-            let issued = entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
-                kind: Kind::Cert.to_string(),
-                name: entry.name,
-                at: nanos(from_secs(entry.validity.not_after_secs)),
-                is_certificate: true,
-            });
+            let issued =
+                entries.filter(|entry| entry.kind == "issued").map(|entry| v1::UpcomingExpiry {
+                    kind: Kind::Cert.to_string(),
+                    name: entry.name,
+                    at: nanos(from_secs(entry.validity.not_after_secs)),
+                    is_certificate: true,
+                });
             (Instant::now(), issued.take(ENTRIES_MAX).collect())
         });
         expiries

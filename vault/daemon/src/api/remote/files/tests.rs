@@ -4,12 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coffer_os::clock;
 use coffer_pki::Credentials;
-use coffer_testkit::TestFolder;
+use coffer_testkit::TestDir;
 
 use super::*;
 
 /// Replaces a file by renaming a new one over it, as editors and scripts do.
-fn put(dir: &TestFolder, name: &str, text: &str) {
+fn put(dir: &TestDir, name: &str, text: &str) {
     let temp_path = dir.path().join("draft");
     fs::write(&temp_path, text).unwrap();
     fs::rename(temp_path, dir.path().join(name)).unwrap();
@@ -27,7 +27,7 @@ fn key_of(credentials: &Credentials) -> coffer_pki::public::KeyDigest {
 
 #[test]
 fn ca_reloads_immediately_and_certificate_waits_for_key() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let now_secs = clock::now().secs();
     let old = coffer_testkit::credentials("old");
     let new = coffer_testkit::credentials("new");
@@ -37,12 +37,12 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
     }
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, loaded) = Files::open(paths.clone(), now_secs).unwrap();
-    assert!(loaded.present.is_some() && loaded.trouble.is_none());
+    assert!(loaded.trust.is_some() && loaded.problem.is_none());
     let mut reload = || {
         let loaded = files.reload_if_changed(now_secs).expect("a file has changed");
         (
-            loaded.present.is_some(),
-            loaded.trouble.is_none(),
+            loaded.trust.is_some(),
+            loaded.problem.is_none(),
             ClientCertificate::read(&files.pair().cert[0]).unwrap().key,
         )
     };
@@ -64,19 +64,21 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
 
 #[test]
 fn expired_ca_rejects_all_clients() {
-    let dir = coffer_testkit::folder();
+    let dir = coffer_testkit::temp_dir();
     let now_secs = clock::now().secs();
     let credentials = coffer_testkit::credentials("own");
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| dir.path().join(name));
-    for (name, text) in [("ca", &credentials.roots), ("cert", &credentials.chain), ("key", &key_pem(&credentials))] {
+    for (name, text) in
+        [("ca", &credentials.roots), ("cert", &credentials.chain), ("key", &key_pem(&credentials))]
+    {
         put(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, _) = Files::open(paths.clone(), now_secs).unwrap();
-    let expiry_secs = files.ca_end_secs;
-    assert!(files.reload_if_changed(expiry_secs).is_none_or(|loaded| loaded.present.is_some()));
-    assert!(files.reload_if_changed(expiry_secs + 1).unwrap().present.is_none());
+    let expiry_secs = files.ca_expiry_secs;
+    assert!(files.reload_if_changed(expiry_secs).is_none_or(|loaded| loaded.trust.is_some()));
+    assert!(files.reload_if_changed(expiry_secs + 1).unwrap().trust.is_none());
     // The daemon still starts, because its tasks do not need the CA.
     let (_, loaded) = Files::open(paths, expiry_secs + 1).unwrap();
-    assert!(loaded.present.is_none());
+    assert!(loaded.trust.is_none());
 }

@@ -38,7 +38,12 @@ fn descendants_are_revoked_with_their_ancestor() {
         ("job", vec![unset(github(), true)]),
         ("t", vec![log_out("a")]),
         ("t", vec![change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("t"))))]),
-        ("t", [true, false].map(|is_suspended| change("ci", |ci| ci.is_suspended = Some(is_suspended))).into()),
+        (
+            "t",
+            [true, false]
+                .map(|is_suspended| change("ci", |ci| ci.is_suspended = Some(is_suspended)))
+                .into(),
+        ),
     ] {
         let mut world = logged_in();
         world.root([child("a", parent, TERMS), child("b", "a", TERMS)]);
@@ -62,9 +67,9 @@ fn zero_and_overflowing_lifetimes_still_expire() {
         let mut world = logged_in();
         world.root([child("a", parent, LeaseTerms { ttl_ns, max_ttl_ns, ..TERMS })]);
         world.now = world.now.plus(expected_ns - 1);
-        assert!(is_in(&world, "a") && secs_left(&world, "a") == 1, "{parent} {ttl_ns}");
+        assert!(is_logged_in(&world, "a") && secs_left(&world, "a") == 1, "{parent} {ttl_ns}");
         world.now = world.now.plus(1);
-        assert!(world.by("a", renew("a", HOUR)).is_err() && !is_in(&world, "a"), "{ttl_ns}");
+        assert!(world.by("a", renew("a", HOUR)).is_err() && !is_logged_in(&world, "a"), "{ttl_ns}");
     }
 }
 
@@ -91,7 +96,7 @@ fn renewal_stops_at_the_limit_of_each_session() {
     world.now = world.now.plus(11 * HOUR);
     world.root([renew("role", u64::MAX)]);
     world.now = Timestamp::from_nanos(20 * HOUR);
-    assert!(!is_in(&world, "role") && !is_in(&world, "t"));
+    assert!(!is_logged_in(&world, "role") && !is_logged_in(&world, "t"));
 }
 
 #[test]
@@ -140,7 +145,7 @@ fn revoked_key_cannot_log_in_again_to_revive_its_children() {
     world.root([child("a", "job", TERMS), log_out("job")]);
     for login in [job("job"), log_in("job", "bob", None)] {
         assert!(world.apply(None, login).unwrap_err().to_string().contains("already used"));
-        assert!(!is_in(&world, "a"));
+        assert!(!is_logged_in(&world, "a"));
     }
 }
 

@@ -13,12 +13,12 @@ use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
 /// Files are readable and writable only by the daemon's user.
 const FILE_MODE: Mode = Mode::from_raw_mode(0o600);
 /// Directories are accessible only to the daemon's user.
-const FOLDER_MODE: Mode = Mode::from_raw_mode(0o700);
+const DIR_MODE: Mode = Mode::from_raw_mode(0o700);
 /// The unit of `st_blocks`, regardless of the file system's block size.
 const BLOCK_BYTES: u64 = 512;
 
 /// A directory of files.
-pub trait Folder: Send + Sync {
+pub trait Dir: Send + Sync {
     /// Lists the file names.
     fn names(&self) -> io::Result<Vec<String>>;
     /// Reads a whole file.
@@ -46,7 +46,7 @@ pub trait Folder: Send + Sync {
     /// Flushes the directory entries to disk.
     fn flush(&self) -> io::Result<()>;
     /// Opens a subdirectory, creating it if necessary.
-    fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>>;
+    fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>>;
     /// Opens an existing file for writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn StoredFile>>;
 }
@@ -66,30 +66,30 @@ pub trait StoredFile: Send + Sync {
     fn free_after(&self, _offset: u64) {}
 }
 
-/// A sequential reader for a file in a `Folder`.
+/// A sequential reader for a file in a `Dir`.
 pub struct FileReader<'a> {
-    folder: &'a dyn Folder,
+    dir: &'a dyn Dir,
     name: &'a str,
     offset: u64,
 }
 
 impl<'a> FileReader<'a> {
     /// Creates a reader that starts at the beginning of the file.
-    pub fn new(dir: &'a dyn Folder, name: &'a str) -> Self {
-        Self { folder: dir, name, offset: 0 }
+    pub fn new(dir: &'a dyn Dir, name: &'a str) -> Self {
+        Self { dir, name, offset: 0 }
     }
 }
 
 impl io::Read for FileReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.folder.read_at(self.name, self.offset, buffer)?;
+        let count = self.dir.read_at(self.name, self.offset, buffer)?;
         self.offset += u64::try_from(count).expect("sizes fit in 64 bits");
         Ok(count)
     }
 }
 
 /// Replaces a file atomically, so that it has either its old contents or all of the new ones.
-pub fn replace(dir: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub fn replace(dir: &dyn Dir, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temp_name = format!("{name}.new");
     match dir.remove(&temp_name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -104,7 +104,7 @@ pub fn replace(dir: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
 
 /// Replaces a file atomically and overwrites the old contents, which would otherwise stay on disk
 /// until the space is reused. Overwriting has no effect on copy-on-write storage.
-pub fn replace_and_wipe(dir: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_and_wipe(dir: &dyn Dir, name: &str, bytes: &[u8]) -> io::Result<()> {
     let old_file = match dir.open(name) {
         Ok(file) => Some((file, dir.length(name)?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -119,11 +119,11 @@ pub fn replace_and_wipe(dir: &dyn Folder, name: &str, bytes: &[u8]) -> io::Resul
 
 /// A directory on the real disk. It is accessed through a file descriptor, so it stays usable if it
 /// or one of its parents is renamed.
-pub struct RealFolder {
+pub struct RealDir {
     descriptor: OwnedFd,
 }
 
-impl RealFolder {
+impl RealDir {
     /// Opens an existing directory.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
@@ -131,14 +131,14 @@ impl RealFolder {
     }
 }
 
-impl RealFolder {
+impl RealDir {
     fn to_read(&self, name: &str) -> io::Result<fs::File> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         Ok(rustix::fs::openat(&self.descriptor, name, flags, Mode::empty())?.into())
     }
 }
 
-impl Folder for RealFolder {
+impl Dir for RealDir {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in rustix::fs::Dir::read_from(&self.descriptor)? {
@@ -202,8 +202,8 @@ impl Folder for RealFolder {
         Ok(rustix::fs::fsync(&self.descriptor)?)
     }
 
-    fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
-        match rustix::fs::mkdirat(&self.descriptor, name, FOLDER_MODE) {
+    fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
+        match rustix::fs::mkdirat(&self.descriptor, name, DIR_MODE) {
             Ok(()) | Err(rustix::io::Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
@@ -212,7 +212,7 @@ impl Folder for RealFolder {
         rustix::fs::fsync(&self.descriptor)?;
         let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let descriptor = rustix::fs::openat(&self.descriptor, name, flags, Mode::empty())?;
-        rustix::fs::fchmod(&descriptor, FOLDER_MODE)?;
+        rustix::fs::fchmod(&descriptor, DIR_MODE)?;
         Ok(Arc::new(Self { descriptor }))
     }
 }
