@@ -201,7 +201,7 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
     match command {
         ServiceCommand::Create(args) => Box::pin(service::create(host, *args)).await,
         ServiceCommand::Update(args) => Box::pin(service::update(host, *args)).await,
-        ServiceCommand::Scale { wait, wanted: targets } => {
+        ServiceCommand::Scale { wait, targets } => {
             Box::pin(service::scale(host, wait, targets)).await
         }
         ServiceCommand::Rollback { wait, reference } => {

@@ -133,10 +133,10 @@ impl Host {
 }
 
 impl fmt::Display for Host {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.addr {
-            DaemonAddr::Socket(path) => write!(out, "{SCHEME}{}", path.display()),
-            DaemonAddr::Context(context) => write!(out, "context '{}'", context.name.as_str()),
+            DaemonAddr::Socket(path) => write!(f, "{SCHEME}{}", path.display()),
+            DaemonAddr::Context(context) => write!(f, "context '{}'", context.name.as_str()),
         }
     }
 }

@@ -59,7 +59,7 @@ pub struct SavedFileSystem {
     pub root: OwnedFd,
     /// The descriptor returned by [`FileSystem::namespace`].
     pub namespace: Option<OwnedFd>,
-    /// The flags returned by [`FileSystem::offered`].
+    /// The flags returned by [`FileSystem::capabilities`].
     pub capabilities: u64,
     /// The poll handles last passed to `OpenObserver::waiting`.
     pub waiters: Vec<u64>,

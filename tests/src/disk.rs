@@ -47,7 +47,7 @@ pub enum Operation {
         name: String,
         file: usize,
     },
-    /// A directory's entries are durable. `folder` has a trailing slash, or is empty for the root.
+    /// A directory's entries are durable. `dir` has a trailing slash, or is empty for the root.
     FlushNames {
         dir: String,
     },

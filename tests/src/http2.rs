@@ -109,8 +109,8 @@ impl Windows {
 }
 
 /// Opens `calls` concurrent calls that each announce a message of `length` bytes, and sends as much
-/// as the server accepts, up to `max_bytes` bytes in total. Returns the number of bytes sent before the
-/// server disconnected or stopped accepting data.
+/// as the server accepts, up to `max_bytes` bytes in total. Returns the number of bytes sent before
+/// the server disconnected or stopped accepting data.
 pub async fn flood_with_data(
     stream: impl AsyncRead + AsyncWrite,
     path: &str,

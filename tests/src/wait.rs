@@ -84,8 +84,8 @@ pub fn holds_for(description: &str, duration: Duration, mut condition: impl FnMu
     }
 }
 
-/// Waits until the condition has held continuously for `duration`. This tolerates a spurious election
-/// on a busy machine.
+/// Waits until the condition has held continuously for `duration`. This tolerates a spurious
+/// election on a busy machine.
 #[track_caller]
 pub fn wait_until_lasting(
     description: &str,

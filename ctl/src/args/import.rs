@@ -59,7 +59,8 @@ pub(crate) struct ImportArgs {
     /// Label to set on new secrets and configs
     #[arg(short, long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}: {{.Result}}'
+    /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}:
+    /// {{.Result}}'
     #[arg(long)]
     pub(crate) format: Option<String>,
 }

@@ -42,7 +42,7 @@ pub(crate) enum ServiceCommand {
         #[command(flatten)]
         wait: WaitArgs,
         #[arg(value_name = "SERVICE=REPLICAS", required = true, value_parser = parse_scale)]
-        wanted: Vec<(String, u64)>,
+        targets: Vec<(String, u64)>,
     },
     /// Roll a service back to its previous specification
     #[command(after_help = "Example:\n  coffer service rollback web")]

@@ -146,7 +146,7 @@ pub(super) fn set_if_some<T>(field: &mut T, flag: Option<T>) {
     }
 }
 
-/// Like `put`, but parses the value first. An empty string resets `field` to `default`.
+/// Like `set_if_some`, but parses the value first. An empty string resets `field` to `default`.
 fn set_parsed<T, E>(
     field: &mut T,
     flag: Option<String>,

@@ -12,8 +12,8 @@ pub(crate) enum VolumeCommand {
     /// Create a volume of secrets that any container can mount
     ///
     /// The volume is created on all nodes. For Docker, enable the driver on each node with 'coffer
-    /// cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts the
-    /// volume can read all of its secrets, as can anyone with access to a node's Docker Engine.
+    /// cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts
+    /// the volume can read all of its secrets, as can anyone with access to a node's Docker Engine.
     #[command(
         after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
     )]
@@ -29,7 +29,8 @@ pub(crate) enum VolumeCommand {
         /// Only display names
         #[arg(short, long)]
         quiet: bool,
-        /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}: {{.Secrets}}'
+        /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}:
+        /// {{.Secrets}}'
         #[arg(long)]
         format: Option<String>,
     },
@@ -38,7 +39,8 @@ pub(crate) enum VolumeCommand {
         after_help = "Also shows which secret versions each one has.\n\nExamples:\n  coffer volume ps\n  coffer volume ps shop"
     )]
     Ps {
-        /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Node}}: {{.Name}}'
+        /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Node}}:
+        /// {{.Name}}'
         #[arg(long)]
         format: Option<String>,
         /// Only show users of these volumes

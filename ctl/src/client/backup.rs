@@ -59,7 +59,7 @@ impl Wipe for v1::BackupPiece {
 
 /// An iterator over a file's chunks, preceded by a message that carries the key. A read error ends
 /// the stream early. The daemon sees only a truncated file, so the real error is stored in
-/// `failed`.
+/// `read_error`.
 struct FileChunks {
     first: Option<v1::BackupPiece>,
     file: Box<dyn Read + Send + Sync>,

@@ -75,8 +75,8 @@ fn binding_of(args: &BindingArgs, until: i64) -> Binding {
     client::binding(&args.subject, args.role, &args.names, until)
 }
 
-/// Resolves `--for` or `--until`. A duration counts from the cluster's time, so that a wrong clock on
-/// this machine cannot extend it.
+/// Resolves `--for` or `--until`. A duration counts from the cluster's time, so that a wrong clock
+/// on this machine cannot extend it.
 async fn expiry(host: &Host, end: EndArgs) -> Result<Option<i64>, Failure> {
     let now_ns =
         if end.is_relative() { Client::connect(host).await?.who_am_i().await?.now } else { 0 };

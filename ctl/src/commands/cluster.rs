@@ -74,8 +74,8 @@ pub(crate) async fn init(
         // only a node in a cluster can contact the external CA.
         if let Err(error) = root::rotate_and_wait(&client, new_root).await {
             out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
-            // Print the unlock key despite the error, because the cluster was created and its disk is
-            // already locked.
+            // Print the unlock key despite the error, because the cluster was created and its disk
+            // is already locked.
             if let Some(key) = &unlock_key {
                 lock::print_and_activate(&client, dialect, "", key).await?;
             }

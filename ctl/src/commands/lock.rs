@@ -79,7 +79,8 @@ async fn activate_if_printed(
     Ok(activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?)
 }
 
-/// Finishes `cluster update --autolock`. `key` is the new unlock key if autolock is being turned on.
+/// Finishes `cluster update --autolock`. `key` is the new unlock key if autolock is being turned
+/// on.
 pub(crate) async fn finish_update(
     client: &Client,
     dialect: Dialect,

@@ -304,7 +304,8 @@ fn clock_of(manager: &ManagerState, status: &StatusResponse) -> String {
     }
 }
 
-/// Formats the time until an expiry for a table cell. An `expires_at` of 0 means that it is unknown.
+/// Formats the time until an expiry for a table cell. An `expires_at` of 0 means that it is
+/// unknown.
 fn time_left(expires_at: u64, now: u64) -> String {
     match expires_at.saturating_sub(now) {
         _ if expires_at == 0 => "-".to_owned(),

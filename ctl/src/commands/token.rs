@@ -1,5 +1,5 @@
-//! `coffer cluster join-token create`, `ls` and `revoke`: manage additional join tokens, which exist
-//! alongside the default worker and manager tokens.
+//! `coffer cluster join-token create`, `ls` and `revoke`: manage additional join tokens, which
+//! exist alongside the default worker and manager tokens.
 
 use coffer_proto::v1::Token;
 use serde::Serialize;

@@ -41,8 +41,8 @@ fn to_mapping(pairs: &mut Value) {
     *pairs = list.iter().filter_map(Value::as_str).map(pair).collect::<Map<_, _>>().into();
 }
 
-/// Merges a later file (`overrides`) into the earlier ones (`base`). Services are merged key by key,
-/// while entries in the other sections are replaced as a whole.
+/// Merges a later file (`overrides`) into the earlier ones (`base`). Services are merged key by
+/// key, while entries in the other sections are replaced as a whole.
 pub(super) fn overlay(base: &mut Value, overrides: Value) {
     let (Value::Object(base), Value::Object(overrides)) = (base, overrides) else { return };
     for (part, members) in overrides {

@@ -148,7 +148,8 @@ pub struct Signer<'r> {
 
 impl<'r> Signer<'r> {
     /// Loads a CA from its chain, which starts with the CA itself and ends with the root. The
-    /// signatures are not verified, so a foreign chain must have passed [`import`](super::import()).
+    /// signatures are not verified, so a foreign chain must have passed
+    /// [`import`](super::import()).
     pub fn new(
         chain_pem: &str,
         key_pkcs8: &[u8],

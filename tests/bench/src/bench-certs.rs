@@ -1,5 +1,6 @@
-//! Benchmarks workload certificates on three managers: how fast a renewal reaches tasks, what a wave
-//! of signing costs other writers, and the signing rate compared with node certificates and OpenBao.
+//! Benchmarks workload certificates on three managers: how fast a renewal reaches tasks, what a
+//! wave of signing costs other writers, and the signing rate compared with node certificates and
+//! OpenBao.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

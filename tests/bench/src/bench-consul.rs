@@ -42,7 +42,8 @@ struct Args {
     /// Number of blocked queries, each with its own connection
     #[arg(long, default_value_t = 1_000)]
     watchers: usize,
-    /// Path to cofferd, if it is not in the same directory as this program; coffer must be beside it
+    /// Path to cofferd, if it is not in the same directory as this program; coffer must be beside
+    /// it
     #[arg(long)]
     cofferd: Option<PathBuf>,
     /// Path to Consul's program

@@ -45,7 +45,8 @@ struct Args {
     /// Number of samples for each latency
     #[arg(long, default_value_t = 100)]
     samples: usize,
-    /// Path to cofferd, if it is not in the same directory as this program; coffer must be beside it
+    /// Path to cofferd, if it is not in the same directory as this program; coffer must be beside
+    /// it
     #[arg(long)]
     cofferd: Option<PathBuf>,
     /// Path to OpenBao's program

@@ -113,8 +113,8 @@ impl Outage {
     }
 
     /// Returns disk states that a power loss at this point could leave: every subset of the pending
-    /// operations (if there are few), `random_count` random states, and each way of tearing the last
-    /// write.
+    /// operations (if there are few), `random_count` random states, and each way of tearing the
+    /// last write.
     pub fn images(&self, rng: &mut SeededRng, random_count: usize) -> Vec<Image> {
         let count = self.pending.len();
         let mut images = Vec::new();

@@ -52,8 +52,8 @@ pub fn check(world: &mut World<'_>) {
     }
 }
 
-/// Returns a minimal set of machines that includes `required` and holds a majority of each voter set.
-/// Managers whose logs are behind are preferred, and are listed first.
+/// Returns a minimal set of machines that includes `required` and holds a majority of each voter
+/// set. Managers whose logs are behind are preferred, and are listed first.
 fn majority(required: &[usize]) -> Option<Vec<usize>> {
     let ledger = lock(&stage().ledger);
     let mut chosen = shuffled(stage().nodes());

@@ -48,7 +48,7 @@ fn matches_outside(allowed: &[&str], is_match: impl Fn(&File, &str) -> bool) -> 
     matches.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
 }
 
-/// Like `named_outside`, but ignores test code.
+/// Like `matches_outside`, but ignores test code.
 fn product_matches_outside(allowed: &[&str], is_match: impl Fn(&str) -> bool) -> Vec<String> {
     let files = rust_files();
     let restricted = files.iter().filter(|file| !file.is_at(allowed) && !file.is_test());

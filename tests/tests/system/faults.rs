@@ -21,7 +21,7 @@ use coffer_tests::needs;
 use history::Call;
 use wgl::Verdict;
 
-/// How long faults are injected in CI with three managers. `SHORT_OF_FIVE` applies to five
+/// How long faults are injected in CI with three managers. `SHORT_WITH_FIVE` applies to five
 /// managers.
 const SHORT: Duration = Duration::from_secs(50);
 const SHORT_WITH_FIVE: Duration = Duration::from_secs(25);

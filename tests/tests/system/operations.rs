@@ -83,7 +83,8 @@ struct Episode {
     /// Whether a manager may still be leaving the cluster. If so, further faults could make it
     /// leave while no majority is available to record its departure.
     is_leaving: bool,
-    /// Whether a majority of the clocks was ahead, so that the operator may have to set the time back.
+    /// Whether a majority of the clocks was ahead, so that the operator may have to set the time
+    /// back.
     may_be_ahead: bool,
 }
 

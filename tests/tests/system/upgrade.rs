@@ -92,7 +92,8 @@ fn roll<'a>(fleet: &mut Fleet<'a>, load: &Load<'_>, builds: [&'a Build; 2]) {
     assert_serves(fleet, load, new, builds);
 }
 
-/// Asserts that the cluster serves the load and both clients while `leader_build` runs on the leader.
+/// Asserts that the cluster serves the load and both clients while `leader_build` runs on the
+/// leader.
 fn assert_serves(
     fleet: &Fleet<'_>,
     load: &Load<'_>,

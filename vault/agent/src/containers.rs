@@ -44,8 +44,8 @@ pub(super) struct ContainerClaim {
 }
 
 impl Containers {
-    /// Starts the background job that removes orphaned containers. `inherited` lists the tasks inherited
-    /// from a previous daemon, whose containers must be kept.
+    /// Starts the background job that removes orphaned containers. `inherited` lists the tasks
+    /// inherited from a previous daemon, whose containers must be kept.
     pub(super) fn start(
         engine: Engine,
         node_id: String,

@@ -144,8 +144,8 @@ pub(super) struct SavedTask {
 }
 
 impl SavedTaskRecord {
-    /// Encodes a length-prefixed message followed by the raw values and keys, so that they are copied
-    /// only once.
+    /// Encodes a length-prefixed message followed by the raw values and keys, so that they are
+    /// copied only once.
     fn encode(&self) -> Vec<u8> {
         let TaskVersions { seen, files, is_healthy, unhealthy, values, certificates } =
             &self.versions;

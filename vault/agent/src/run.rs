@@ -229,7 +229,7 @@ impl Job {
                 }
                 state = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
                     if self.set_health(state, &mut versions, save) && last_order == TaskCommand::Run {
-                        tracing::info!(task = %id, why = versions.unhealthy, "stopping an unhealthy task");
+                        tracing::info!(task = %id, reason = versions.unhealthy, "stopping an unhealthy task");
                         renewals.stop();
                         self.stop(&stop, self.spec.stop.grace_ns).await;
                     }
@@ -329,12 +329,13 @@ impl Job {
             _ => None,
         };
         let reason = coffer_os::error_chain::chain(&error);
-        tracing::info!(task = %id, why = reason, "task failed to start");
+        tracing::info!(task = %id, reason, "task failed to start");
         self.reports.ended(id, TaskState::Rejected, &reason, code);
         None
     }
 
-    /// Starts the task, unless it is stopped while it waits for certificates, templates or an image.
+    /// Starts the task, unless it is stopped while it waits for certificates, templates or an
+    /// image.
     async fn start_unless_stopped(
         &self,
         work: Arc<Work>,
@@ -524,8 +525,8 @@ async fn next_condition(
     }
 }
 
-/// Waits for an instruction that takes precedence over `last_order`. Returns `Order::End` if the
-/// agent is gone.
+/// Waits for an instruction that takes precedence over `last_order`. Returns `TaskCommand::End` if
+/// the agent is gone.
 async fn next_order(
     orders: &mut watch::Receiver<TaskCommand>,
     last_order: TaskCommand,

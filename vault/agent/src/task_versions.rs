@@ -37,8 +37,8 @@ pub(super) struct FileVersions {
     pub desired: Option<u32>,
     /// The version currently in the file.
     pub current: Option<u32>,
-    /// The previous version, which a process may still have open. Equals `shown` if the file never
-    /// changed.
+    /// The previous version, which a process may still have open. Equals `current` if the file
+    /// never changed.
     pub previous: Option<u32>,
 }
 

@@ -140,8 +140,8 @@ impl Renderer<'_> {
         self.recipient.spec.env.iter().map(entry).collect()
     }
 
-    /// Renders a secret or config if it is a template. `granted_values` lists the values that the template may
-    /// refer to. The result has the creation time of its newest input.
+    /// Renders a secret or config if it is a template. `granted_values` lists the values that the
+    /// template may refer to. The result has the creation time of its newest input.
     pub fn value(
         &self,
         class: Class,

@@ -59,7 +59,7 @@ pub struct OpenLogEntry {
 /// The details of an open. Opens with equal details are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpenDetails {
-    /// The task's ID, or `ObjectId::LEAST` if the record covers several tasks of a service.
+    /// The task's ID, or `ObjectId::MIN` if the record covers several tasks of a service.
     pub task: TaskId,
     /// The service's ID, or `None` if the task's assignment did not include it.
     pub service: Option<ServiceId>,

@@ -78,9 +78,9 @@ impl Sink {
 }
 
 impl fmt::Display for Sink {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self::File(path) | Self::Journal(path)) = self;
-        write!(out, "{} {}", self.name(), path.display())
+        write!(f, "{} {}", self.name(), path.display())
     }
 }
 

@@ -114,13 +114,13 @@ pub enum Loss {
 }
 
 impl fmt::Display for Loss {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cut(number) => {
-                write!(out, "was cut off or deleted: it had reached record {number}")
+                write!(f, "was cut off or deleted: it had reached record {number}")
             }
-            Self::Rewritten(number) => write!(out, "was rewritten at or before record {number}"),
-            Self::Dropped(number) => write!(out, "lost the records before {number} too early"),
+            Self::Rewritten(number) => write!(f, "was rewritten at or before record {number}"),
+            Self::Dropped(number) => write!(f, "lost the records before {number} too early"),
         }
     }
 }

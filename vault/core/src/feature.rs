@@ -2,7 +2,7 @@
 //! and commands above the cluster's level are never proposed, so rolling upgrades need no downtime.
 //!
 //! Release 1.0 is level 1. After that, each new command, or change to a command's meaning, must be
-//! added to [`since`], and `KNOWN` increases at most once per release.
+//! added to [`since`], and `MAX_SUPPORTED` increases at most once per release.
 
 use std::fmt;
 

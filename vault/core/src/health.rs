@@ -160,7 +160,8 @@ pub struct HealthFacts {
     pub rotations: Vec<(SecretName, Failure)>,
     pub delivery: DeliveryProblems,
     pub certificates: CertificateProblems,
-    /// Warnings from other managers about problems that only they can detect (see `own_warnings`).
+    /// Warnings from other managers about problems that only they can detect (see
+    /// `local_warnings`).
     pub peer_warnings: Vec<Warning>,
 }
 

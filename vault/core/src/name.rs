@@ -273,8 +273,8 @@ impl VariableName {
 macro_rules! shown {
     ($($name:ty),*) => {$(
         impl fmt::Display for $name {
-            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-                out.write_str(&self.0)
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.0)
             }
         }
     )*};

@@ -227,8 +227,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Returns a surplus task to keep for now. Scaling down keeps the first slots, which would cause
-    /// an outage while all of their tasks are being replaced.
+    /// Returns a surplus task to keep for now. Scaling down keeps the first slots, which would
+    /// cause an outage while all of their tasks are being replaced.
     fn spare(&mut self, service: &Service) -> Option<TaskId> {
         const KEEP_NS: u64 = 30_000_000_000;
         let until = service.meta.updated_at.plus(KEEP_NS);

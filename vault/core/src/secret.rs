@@ -223,7 +223,8 @@ impl Secret {
             }
             self.tags.insert(VersionLabel::current(), number);
         }
-        // With a schedule, the replaced version must become `standby` so that the job keeps it valid.
+        // With a schedule, the replaced version must become `standby` so that the job keeps it
+        // valid.
         let is_replaced = before != number && self.rotation().is_some();
         if is_replaced || self.tags.get(&VersionLabel::pending()) == Some(number) {
             self.tags.remove(&VersionLabel::pending());

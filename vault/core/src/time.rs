@@ -96,8 +96,8 @@ pub fn format_duration(secs: u64) -> String {
     format!("{}{unit}", secs.checked_div(size).unwrap_or_default())
 }
 
-/// Parses a duration such as `90m`, `1h30m`, `1.5h` or `0` into nanoseconds, rounding up. The syntax
-/// is Go's, without a sign, and with `d` for days.
+/// Parses a duration such as `90m`, `1h30m`, `1.5h` or `0` into nanoseconds, rounding up. The
+/// syntax is Go's, without a sign, and with `d` for days.
 pub fn parse_duration(text: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = if text == "0" { "0s" } else { text };

@@ -105,7 +105,7 @@ unsafe impl GlobalAlloc for WipingAllocator {
             return new_block;
         }
         let copy_len = layout.size().min(new_size);
-        // SAFETY: both blocks are at least `kept` bytes long and do not overlap.
+        // SAFETY: both blocks are at least `copy_len` bytes long and do not overlap.
         unsafe { std::ptr::copy_nonoverlapping(block, new_block, copy_len) };
         // SAFETY: the caller has released `block`.
         unsafe { self.dealloc(block, layout) };

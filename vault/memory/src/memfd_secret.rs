@@ -27,7 +27,7 @@ pub fn create(bytes: &[u8]) -> io::Result<OwnedFd> {
 }
 
 /// Calls `inspect` with a secret memory file's contents. The file must not be written concurrently,
-/// and nothing writes to it after `make`.
+/// and nothing writes to it after `create`.
 pub fn read<T>(file: BorrowedFd<'_>, inspect: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
     // SAFETY: the struct only contains integers, so all zeros is a valid value.
     let mut file_stat: libc::stat = unsafe { std::mem::zeroed() };
@@ -37,7 +37,7 @@ pub fn read<T>(file: BorrowedFd<'_>, inspect: impl FnOnce(&[u8]) -> T) -> io::Re
     }
     let len = usize::try_from(file_stat.st_size).map_err(|_| io::ErrorKind::InvalidData)?;
     let map = Map::of(&file, len, libc::PROT_READ)?;
-    // SAFETY: the mapping has `len` readable bytes and lives until `look` returns.
+    // SAFETY: the mapping has `len` readable bytes and lives until `inspect` returns.
     Ok(inspect(unsafe { std::slice::from_raw_parts(map.start.cast(), map.len) }))
 }
 

@@ -39,8 +39,8 @@ fn unshare(namespaces: libc::c_int) -> io::Result<()> {
     checked(unsafe { libc::unshare(namespaces) }.into())
 }
 
-/// Spawns a thread with its own descriptor table, which contains only `keep_fds`. When the process is
-/// killed, its other descriptors are closed even if this thread is in an uninterruptible wait.
+/// Spawns a thread with its own descriptor table, which contains only `keep_fds`. When the process
+/// is killed, its other descriptors are closed even if this thread is in an uninterruptible wait.
 ///
 /// `work` cannot capture anything, so it cannot drop a value that owns a descriptor in the main
 /// table.
@@ -73,8 +73,8 @@ pub fn spawn_with_own_fds<const N: usize>(
     Ok(())
 }
 
-/// Closes all descriptors except `keep_fds`. The calling thread must have its own descriptor table and
-/// own no other descriptors.
+/// Closes all descriptors except `keep_fds`. The calling thread must have its own descriptor table
+/// and own no other descriptors.
 fn close_all_but<const N: usize>(mut keep_fds: [RawFd; N]) {
     keep_fds.sort_unstable();
     let mut first = 0;
@@ -138,7 +138,7 @@ pub fn default_signals() -> io::Result<()> {
     }
     // SAFETY: on Linux a signal set is a bit mask, so all zeros is a valid empty set.
     let empty_set: libc::sigset_t = unsafe { std::mem::zeroed() };
-    // SAFETY: `none` is initialized and outlives the call, and the old mask is not requested.
+    // SAFETY: `empty_set` is initialized and outlives the call, and the old mask is not requested.
     checked(
         unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut()) }
             .into(),

@@ -24,9 +24,9 @@ pub enum AddressError {
     #[error("advertise address must be reachable by other nodes, not \"{0}\"")]
     Unspecified(String),
     #[error(
-        "cofferd listens on {listen}, not on {asked}: omit the listen address, or start cofferd with --listen-addr {wanted}"
+        "cofferd listens on {listen}, not on {requested}: omit the listen address, or start cofferd with --listen-addr {suggested}"
     )]
-    ListenMismatch { asked: String, wanted: String, listen: SocketAddr },
+    ListenMismatch { requested: String, suggested: String, listen: SocketAddr },
     #[error(
         "listen address must be an IP address or network interface (with optional port number), not \"{0}\""
     )]
@@ -98,7 +98,7 @@ pub fn require_listener(requested: &str, listen: SocketAddr) -> Result<(), Addre
         return Ok(());
     }
     let suggested = candidates.first().map_or_else(|| "IP:PORT".to_owned(), ToString::to_string);
-    Err(AddressError::ListenMismatch { asked: requested.to_owned(), wanted: suggested, listen })
+    Err(AddressError::ListenMismatch { requested: requested.to_owned(), suggested, listen })
 }
 
 fn socket_address(text: &str, port: u16) -> Option<SocketAddr> {

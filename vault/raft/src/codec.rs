@@ -63,10 +63,10 @@ pub enum CodecError {
     )]
     UnknownAction,
     #[error(
-        "the data needs feature level {needed}{}, but this is cofferd {VERSION}, which supports level {known}. Run the newer version on this node",
+        "the data needs feature level {needed}{}, but this is cofferd {VERSION}, which supports level {supported}. Run the newer version on this node",
         version_suffix(.version)
     )]
-    NewerLevel { needed: Level, known: Level, version: String },
+    NewerLevel { needed: Level, supported: Level, version: String },
     #[error("invalid ID")]
     Id(#[from] IdError),
     #[error("invalid name")]
@@ -103,7 +103,7 @@ fn level_from(stored: u32, version: &str, supported: Level) -> Result<Level, Cod
     if required > supported {
         return Err(CodecError::NewerLevel {
             needed: required,
-            known: supported,
+            supported: supported,
             version: version.to_owned(),
         });
     }

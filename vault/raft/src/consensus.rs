@@ -108,10 +108,10 @@ pub enum ProposeError {
     )]
     DiskHangs { millis: u128 },
     #[error(
-        "this manager is at log index {index} and did not reach {wanted} within {} s: try another manager, or run coffer status to find the cause",
+        "this manager is at log index {index} and did not reach {target} within {} s: try another manager, or run coffer status to find the cause",
         CONSENSUS_TIMEOUT.as_secs()
     )]
-    Behind { index: u64, wanted: u64 },
+    Behind { index: u64, target: u64 },
     #[error(
         "this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here"
     )]
@@ -464,7 +464,7 @@ impl Consensus {
                     Box::pin(timeout_at(call_deadline(), self.wait_until_applied(min_index))).await;
                 let behind_error = |_| ProposeError::Behind {
                     index: self.view().state.index(),
-                    wanted: min_index,
+                    target: min_index,
                 };
                 reached.map_err(behind_error)?.map_err(|RaftStopped| ProposeError::Stopped)?;
             }

@@ -52,8 +52,8 @@ const TERM_STARTS_KEPT: usize = 256;
 pub struct View {
     pub state: State,
     pub(super) applied: Option<LogId>,
-    /// The first entry of each of the latest leaders. With these, another manager can tell whether a
-    /// snapshot or a candidate continues its own log.
+    /// The first entry of each of the latest leaders. With these, another manager can tell whether
+    /// a snapshot or a candidate continues its own log.
     pub(super) term_starts: Arc<Vec<LogId>>,
     pub(super) membership: StoredMembership,
 }
@@ -95,8 +95,8 @@ impl Drop for DraftFile {
 }
 
 impl fmt::Debug for SnapshotFile {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.name)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
     }
 }
 

@@ -2,8 +2,8 @@
 //! message used by the API, the log and nodes, and Docker's JSON. Add a new field to both `message`
 //! and `docker`, or to `container` if it is a container option.
 //!
-//! `objects` writes Docker's JSON for secrets, configs and nodes, which the CLI and the daemon share.
-//! `volume_report` encodes what nodes report about their volumes.
+//! `objects` writes Docker's JSON for secrets, configs and nodes, which the CLI and the daemon
+//! share. `volume_report` encodes what nodes report about their volumes.
 
 mod certificate;
 mod container;

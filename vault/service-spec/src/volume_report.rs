@@ -1,5 +1,5 @@
-//! Encodes what a node reports about its volumes and the versions that they hold. Workers send these
-//! reports to the leader, and the Raft log stores them.
+//! Encodes what a node reports about its volumes and the versions that they hold. Workers send
+//! these reports to the leader, and the Raft log stores them.
 
 use coffer_core::id::ObjectId;
 use coffer_core::service::task::HeldVersion;

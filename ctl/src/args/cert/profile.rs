@@ -21,7 +21,8 @@ pub(crate) enum ProfileCommand {
         /// DNS names to allow (repeatable)
         #[arg(long, value_name = "PATTERN")]
         dns: Vec<String>,
-        /// Address or CIDR network to allow, or 'node' for the address of a task's node (repeatable)
+        /// Address or CIDR network to allow, or 'node' for the address of a task's node
+        /// (repeatable)
         #[arg(long, value_name = "ADDRESS")]
         ip: Vec<String>,
         #[command(flatten)]

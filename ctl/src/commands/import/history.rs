@@ -74,7 +74,8 @@ impl History<'_> {
         ))
     }
 
-    /// Returns whether the source's versions can follow the `existing` ones under their own numbers.
+    /// Returns whether the source's versions can follow the `existing` ones under their own
+    /// numbers.
     fn continues(&self, existing: &KvMetadata) -> bool {
         let Some(newest) = existing.versions.last() else { return true };
         let is_behind = newest.number < self.metadata.current;

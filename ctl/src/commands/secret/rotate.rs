@@ -88,8 +88,8 @@ pub(crate) fn line(name: &str, number: u32) -> String {
     }
 }
 
-/// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Only the first form accepts a
-/// path that contains `=`.
+/// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Only the first form accepts
+/// a path that contains `=`.
 fn parse_sources(
     class: Class,
     arguments: &[String],

@@ -39,8 +39,8 @@ pub fn vault_body(data: &[u8]) {
     }
 }
 
-/// Sends a request while the cluster is unavailable, and returns the response's body. Returns `None`
-/// if the HTTP server would have rejected the path.
+/// Sends a request while the cluster is unavailable, and returns the response's body. Returns
+/// `None` if the HTTP server would have rejected the path.
 fn send(method: &str, path: &[u8], body: &[u8]) -> Option<String> {
     let kind = if method == "PATCH" { "merge-patch+json" } else { "x-www-form-urlencoded" };
     let request = Request::builder()

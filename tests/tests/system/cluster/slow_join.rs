@@ -89,8 +89,8 @@ fn canceled_docker_join_tries_no_other_address() {
     assert!(response.contains(CANCELED), "{response}");
 }
 
-/// Runs `join` for a second manager over a slow link, and calls `after_timeout` once it has outlasted the
-/// usual timeout. Returns the result of `join`.
+/// Runs `join` for a second manager over a slow link, and calls `after_timeout` once it has
+/// outlasted the usual timeout. Returns the result of `join`.
 fn slow_join<T: Send>(
     transfer: Transfer,
     secrets: usize,

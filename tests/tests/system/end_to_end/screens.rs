@@ -178,10 +178,18 @@ fn node_filter_must_name_an_existing_node() {
 }
 
 #[test]
-fn cluster_is_an_alias_of_swarm() {
-    let node = Node::for_test();
-    let _daemon = node.start();
-    assert!(piped(&node, "cluster init").assert_ok().starts_with("Cluster initialized"));
+fn only_the_swarm_alias_prints_dockers_words() {
+    for (command, first_words) in
+        [("cluster", "Cluster initialized"), ("swarm", "Swarm initialized")]
+    {
+        let node = Node::for_test();
+        let _daemon = node.start();
+        let output = piped(&node, &format!("{command} init")).assert_ok();
+        assert!(output.starts_with(first_words), "{output}");
+        assert!(output.contains(&format!("coffer {command} join --token")), "{output}");
+        let output = piped(&node, &format!("{command} leave --force")).assert_ok();
+        assert_eq!(output, format!("Node left the {command}.\n"));
+    }
 }
 
 #[test]

@@ -16,8 +16,8 @@ use prost::Message;
 /// The time limit for a write, even while managers are restarting.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A manager and its daemon. Writer threads hold a read lock on `open` during each write, so that
-/// no write is sent to a stopped manager.
+/// A manager and its daemon. Writer threads hold a read lock on `restart_lock` during each write,
+/// so that no write is sent to a stopped manager.
 struct ManagerSlot<'a> {
     node: &'a Node,
     daemon: Mutex<Option<Daemon<'a>>>,

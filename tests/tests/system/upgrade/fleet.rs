@@ -64,8 +64,8 @@ impl Build {
 }
 
 impl fmt::Display for Build {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "the {} build ({})", self.name, self.version)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the {} build ({})", self.name, self.version)
     }
 }
 

@@ -87,7 +87,8 @@ pub(crate) async fn handle(
     }
 }
 
-/// Forwards a request to the engine. If there is no engine, fails with the message `no_engine_message`.
+/// Forwards a request to the engine. If there is no engine, fails with the message
+/// `no_engine_message`.
 async fn forward<B>(backend: &Backend, no_engine_message: &str, request: Request<B>) -> HttpResult
 where
     B: hyper::body::Body<Data = hyper::body::Bytes, Error: std::error::Error + Send + Sync>

@@ -76,8 +76,8 @@ impl Query {
         Ok(filters)
     }
 
-    /// Rejects filter values that are not in `allowed`, since returning an empty list would hide the
-    /// mistake. The error text matches Swarm's.
+    /// Rejects filter values that are not in `allowed`, since returning an empty list would hide
+    /// the mistake. The error text matches Swarm's.
     pub(crate) fn require_one_of(&self, filter: &str, allowed: &[&str]) -> Result<(), HttpError> {
         let mut filters = self.filters()?.into_iter();
         match filters.find(|(name, value)| name == filter && !allowed.contains(&value.as_str())) {

@@ -72,7 +72,8 @@ impl From<Status> for Failure {
     }
 }
 
-/// Returns `none`, `locked` or `worker` if a call failed because this node is not a serving manager.
+/// Returns `none`, `locked` or `worker` if a call failed because this node is not a serving
+/// manager.
 pub(crate) fn node_role(status: &Status) -> Option<&str> {
     status.metadata().get("coffer-standing")?.to_str().ok()
 }

@@ -134,7 +134,8 @@ async fn mark(mut request: ApiRequest, path: String, mark: KvMark) -> Result<Res
     Ok(envelope::no_content())
 }
 
-/// Responds to a failed write. Go's client recognizes a patch of a missing secret by its empty body.
+/// Responds to a failed write. Go's client recognizes a patch of a missing secret by its empty
+/// body.
 fn failed_write(status: Status) -> Result<Response, Failure> {
     match status.code() {
         Code::NotFound => Ok(StatusCode::NOT_FOUND.into_response()),
@@ -168,7 +169,8 @@ impl VersionState {
 }
 
 impl Subkeys {
-    /// Returns `None` unless `json` is an object. The limit on a value's depth bounds the recursion.
+    /// Returns `None` unless `json` is an object. The limit on a value's depth bounds the
+    /// recursion.
     fn of(json: &RawValue, depth: u32) -> Option<Self> {
         let depth = depth.checked_sub(1).filter(|_| json.get().starts_with('{'))?;
         let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json.get()).ok()?;

@@ -98,8 +98,8 @@ impl Params {
         }
     }
 
-    /// Returns a warning if any parameters were not taken. It omits their names, because clients log
-    /// warnings and a misplaced secret can end up as a name.
+    /// Returns a warning if any parameters were not taken. It omits their names, because clients
+    /// log warnings and a misplaced secret can end up as a name.
     pub(crate) fn warning(&self) -> Option<String> {
         let count = self.0.len();
         (count > 0).then(|| format!("Endpoint ignored {count} unrecognized parameter(s)"))

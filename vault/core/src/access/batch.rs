@@ -145,15 +145,15 @@ impl PolicyChange {
 
 /// Formats the batch for the audit log.
 impl fmt::Display for Batch {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("apply")?;
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("apply")?;
         self.steps.iter().try_for_each(|step| {
             if let PolicyChange::Identity(change) = step
                 && let IdentityChange { name, until: Some(FOREVER), .. } = change.as_ref()
             {
-                return write!(out, "; identity {name}");
+                return write!(f, "; identity {name}");
             }
-            write!(out, "; {step}")
+            write!(f, "; {step}")
         })
     }
 }

@@ -192,7 +192,8 @@ impl Policy {
     }
 
     fn remove_token(&mut self, digest: TokenDigest, now: Timestamp) -> Result<(), AccessRefusal> {
-        // This also works while the identity is suspended, since resuming it would revive the token.
+        // This also works while the identity is suspended, since resuming it would revive the
+        // token.
         let already_revoked =
             || RefusalKind::Unauthenticated.because("this token was already revoked");
         let identity = self.owner(&Credential::Token(digest)).ok_or_else(already_revoked)?;
@@ -255,11 +256,11 @@ impl Policy {
 
 /// Formats the change for the audit log, whose record already names the caller's session.
 impl fmt::Display for SessionChange {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::CreateChild { key, .. } => write!(out, "create session {:08x}", session_id(key)),
-            Self::Renew { .. } => out.write_str("renew session"),
-            Self::RemoveToken(digest) => write!(out, "remove token {digest}"),
+            Self::CreateChild { key, .. } => write!(f, "create session {:08x}", session_id(key)),
+            Self::Renew { .. } => f.write_str("renew session"),
+            Self::RemoveToken(digest) => write!(f, "remove token {digest}"),
         }
     }
 }

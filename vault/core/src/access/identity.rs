@@ -45,8 +45,8 @@ impl Binding {
 }
 
 impl fmt::Display for Binding {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.text())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text())
     }
 }
 
@@ -117,11 +117,11 @@ impl Login {
 }
 
 impl fmt::Display for Login {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::SshKey(key) => key.fmt(out),
-            Self::User(node, uid) => write!(out, "{node}:{uid}"),
-            Self::Jwt(login) => login.fmt(out),
+            Self::SshKey(key) => key.fmt(f),
+            Self::User(node, uid) => write!(f, "{node}:{uid}"),
+            Self::Jwt(login) => login.fmt(f),
         }
     }
 }
@@ -169,12 +169,12 @@ impl SessionOrigin {
 
 /// Formats a short description that is enough to tell an identity's sessions apart.
 impl fmt::Display for Session {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "session {:08x} by ", session_id(&self.key))?;
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "session {:08x} by ", session_id(&self.key))?;
         match &self.origin {
-            SessionOrigin::SshKey(key) => write!(out, "SSH key {key}"),
-            SessionOrigin::Jwt(login) => write!(out, "JWT of {}", login.issuer()),
-            SessionOrigin::Token(digest) => write!(out, "token {digest}"),
+            SessionOrigin::SshKey(key) => write!(f, "SSH key {key}"),
+            SessionOrigin::Jwt(login) => write!(f, "JWT of {}", login.issuer()),
+            SessionOrigin::Token(digest) => write!(f, "token {digest}"),
         }
     }
 }

@@ -145,14 +145,14 @@ impl Issuer {
 }
 
 impl fmt::Display for IssuerKind {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.as_str())
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
     }
 }
 
 /// Formats the issuer for the audit log.
 impl fmt::Display for Issuer {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, kind, url, keys, ca, is_private, client, audiences } = self;
         let parts = [
             Some(format!("issuer {name} {kind} {url}")),
@@ -162,6 +162,6 @@ impl fmt::Display for Issuer {
             is_private.then(|| "private".to_owned()),
             (!audiences.is_empty()).then(|| format!("audiences {}", audiences.join(" "))),
         ];
-        out.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
 }

@@ -234,13 +234,13 @@ const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'#').add(b'\'').a
 const IN_NAME: &AsciiSet = &IN_VALUE.add(b'=');
 
 impl fmt::Display for JwtLogin {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "jwt {}", self.issuer)?;
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "jwt {}", self.issuer)?;
         self.claims.iter().try_for_each(|(name, value)| {
-            out.write_char(' ')?;
-            utf8_percent_encode(name, IN_NAME).fmt(out)?;
-            out.write_char('=')?;
-            utf8_percent_encode(value, IN_VALUE).fmt(out)
+            f.write_char(' ')?;
+            utf8_percent_encode(name, IN_NAME).fmt(f)?;
+            f.write_char('=')?;
+            utf8_percent_encode(value, IN_VALUE).fmt(f)
         })
     }
 }

@@ -131,8 +131,8 @@ impl Policy {
         self.programs.insert(identity, session);
     }
 
-    /// Returns the logins that specify the same ID claim as the search key `lower_bound`, each with the
-    /// identity that owns it.
+    /// Returns the logins that specify the same ID claim as the search key `lower_bound`, each with
+    /// the identity that owns it.
     pub(super) fn logins_with_id_of<'a>(
         &'a self,
         lower_bound: &'a JwtLogin,

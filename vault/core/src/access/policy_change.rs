@@ -567,36 +567,36 @@ fn is_not(name: &SubjectName, expected: &str) -> AccessRefusal {
 
 /// Formats the change for the audit log.
 impl fmt::Display for PolicyChange {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Grant(binding) => write!(out, "grant {binding}"),
+            Self::Grant(binding) => write!(f, "grant {binding}"),
             Self::Revoke(Binding { subject, role, names, .. }) => {
-                write!(out, "revoke {subject} {role} {}", names.word())
+                write!(f, "revoke {subject} {role} {}", names.word())
             }
-            Self::Identity(change) => change.fmt(out),
+            Self::Identity(change) => change.fmt(f),
             Self::Group { name, add, remove } => {
-                write!(out, "group {name}")?;
-                add.iter().try_for_each(|member| write!(out, " +{member}"))?;
-                remove.iter().try_for_each(|member| write!(out, " -{member}"))
+                write!(f, "group {name}")?;
+                add.iter().try_for_each(|member| write!(f, " +{member}"))?;
+                remove.iter().try_for_each(|member| write!(f, " -{member}"))
             }
-            Self::Remove(name) => write!(out, "remove {name}"),
-            Self::Request(step) => step.fmt(out),
-            Self::Apply(batch) => batch.fmt(out),
-            Self::Login { code: Some(_), .. } => out.write_str("login by invitation"),
-            Self::Session(change) => change.fmt(out),
-            Self::Logout(_) => out.write_str("logout"),
-            Self::SetIssuer(issuer) => issuer.fmt(out),
-            Self::RemoveIssuer { name, .. } => write!(out, "remove issuer {name}"),
-            Self::JwtLogin(entry) if entry.code.is_some() => out.write_str("login by invitation"),
+            Self::Remove(name) => write!(f, "remove {name}"),
+            Self::Request(step) => step.fmt(f),
+            Self::Apply(batch) => batch.fmt(f),
+            Self::Login { code: Some(_), .. } => f.write_str("login by invitation"),
+            Self::Session(change) => change.fmt(f),
+            Self::Logout(_) => f.write_str("logout"),
+            Self::SetIssuer(issuer) => issuer.fmt(f),
+            Self::RemoveIssuer { name, .. } => write!(f, "remove issuer {name}"),
+            Self::JwtLogin(entry) if entry.code.is_some() => f.write_str("login by invitation"),
             Self::Login { code: None, .. } | Self::JwtLogin(_) | Self::TokenLogin { .. } => {
-                out.write_str("login")
+                f.write_str("login")
             }
         }
     }
 }
 
 impl fmt::Display for IdentityChange {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             name,
             id: _,
@@ -624,6 +624,6 @@ impl fmt::Display for IdentityChange {
             add_token.as_ref().map(|token| format!("{name} logs in with {token}")),
             remove_token.map(|token| format!("{name} no longer logs in with token {token}")),
         ];
-        out.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
 }

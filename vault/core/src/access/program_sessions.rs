@@ -1,7 +1,8 @@
 //! The sessions of pipelines and other programs. One identity can have thousands, so they are
 //! stored separately from people's sessions and have their own limit. Reaching the limit never
-//! causes a login to fail. Instead, the identity with the most sessions loses the one that was least
-//! recently issued or renewed. Children of a revoked session cannot be renewed, so they age out.
+//! causes a login to fail. Instead, the identity with the most sessions loses the one that was
+//! least recently issued or renewed. Children of a revoked session cannot be renewed, so they age
+//! out.
 
 use std::sync::Arc;
 

@@ -82,10 +82,10 @@ impl Verdict {
 }
 
 impl std::fmt::Display for RequestChange {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Open(id, _) => write!(out, "request {id}"),
-            Self::Close(id, decision) => write!(out, "request {id} {}", decision.verdict.as_str()),
+            Self::Open(id, _) => write!(f, "request {id}"),
+            Self::Close(id, decision) => write!(f, "request {id} {}", decision.verdict.as_str()),
         }
     }
 }

@@ -76,12 +76,12 @@ impl RequiredRight {
 
 /// Formats the right as the arguments of `coffer can-i`.
 impl fmt::Display for RequiredRight {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, kind, name, .. } = self;
         match (kind.has_names(), name.contains(['*', ' '])) {
-            (false, _) => write!(out, "{verb} {kind}"),
-            (true, false) => write!(out, "{verb} {kind}/{name}"),
-            (true, true) => write!(out, "{verb} '{kind}/{name}'"),
+            (false, _) => write!(f, "{verb} {kind}"),
+            (true, false) => write!(f, "{verb} {kind}/{name}"),
+            (true, true) => write!(f, "{verb} '{kind}/{name}'"),
         }
     }
 }

@@ -7,15 +7,15 @@ use crate::secret::class::Class;
 
 /// An error for an unknown verb, kind or role.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown {what}: expected one of {}", .known.join(", "))]
+#[error("unknown {noun}: expected one of {}", .choices.join(", "))]
 pub struct WordError {
-    what: &'static str,
-    known: Vec<&'static str>,
+    noun: &'static str,
+    choices: Vec<&'static str>,
 }
 
 /// Defines an enum whose variants are parsed from and displayed as keywords.
 macro_rules! words {
-    ($(#[$doc:meta])* $name:ident, $what:literal: $($variant:ident $word:literal),*) => {
+    ($(#[$doc:meta])* $name:ident, $noun:literal: $($variant:ident $word:literal),*) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum $name {
@@ -36,13 +36,13 @@ macro_rules! words {
             /// Parses a lowercase keyword.
             pub fn parse(text: &str) -> Result<Self, WordError> {
                 let variant = Self::ALL.iter().copied().find(|variant| variant.as_str() == text);
-                variant.ok_or_else(|| WordError { what: $what, known: vec![$($word),*] })
+                variant.ok_or_else(|| WordError { noun: $noun, choices: vec![$($word),*] })
             }
         }
 
         impl fmt::Display for $name {
-            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-                out.write_str(self.as_str())
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(self.as_str())
             }
         }
     };

@@ -71,22 +71,22 @@ fn left_aligned(address: IpAddr) -> u128 {
 }
 
 impl fmt::Display for Network {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}/{}", self.first, self.prefix_bits)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.first, self.prefix_bits)
     }
 }
 
 impl fmt::Display for TokenDigest {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:.12}", HEXLOWER.encode(&self.0))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.12}", HEXLOWER.encode(&self.0))
     }
 }
 
 /// Formats the token for the audit log.
 impl fmt::Display for Token {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "token {} until {}", self.digest, self.until.to_second())?;
-        self.from.iter().try_for_each(|network| write!(out, " from {network}"))
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "token {} until {}", self.digest, self.until.to_second())?;
+        self.from.iter().try_for_each(|network| write!(f, " from {network}"))
     }
 }
 

@@ -45,7 +45,8 @@ pub struct Creator {
     pub id: ObjectId,
 }
 
-/// A key's status. Only an open key accepts new accounts, and only suspension affects existing ones.
+/// A key's status. Only an open key accepts new accounts, and only suspension affects existing
+/// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStatus {
     Open,
@@ -58,8 +59,8 @@ pub enum KeyStatus {
 }
 
 impl fmt::Display for KeyStatus {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::Open => "open",
             Self::UsedUp => "used up",
             Self::Expired => "expired",

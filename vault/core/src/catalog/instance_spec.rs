@@ -183,10 +183,10 @@ pub(super) fn is_reserved(ip: IpAddr) -> bool {
 }
 
 impl fmt::Display for Probe {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.path {
-            Some(path) => write!(out, "http://{}{path}", self.addr),
-            None => self.addr.fmt(out),
+            Some(path) => write!(f, "http://{}{path}", self.addr),
+            None => self.addr.fmt(f),
         }
     }
 }

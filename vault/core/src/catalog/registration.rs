@@ -81,8 +81,8 @@ impl Registration {
 }
 
 impl fmt::Display for Registration {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "instance of {} from {}: {}", self.spec.service, self.agent, self.spec.id)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "instance of {} from {}: {}", self.spec.service, self.agent, self.spec.id)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The record of jumps in the cluster's time.
 //!
-//! All clocks can be wrong together, so a long jump cannot be told from a long outage. After either,
-//! expired credentials are refused, but a hold keeps anything from being deleted because of its age.
-//! If the jump was a mistake, root sets the time back, and nothing is lost.
+//! All clocks can be wrong together, so a long jump cannot be told from a long outage. After
+//! either, expired credentials are refused, but a hold keeps anything from being deleted because of
+//! its age. If the jump was a mistake, root sets the time back, and nothing is lost.
 
 use imbl::OrdSet;
 
@@ -77,8 +77,8 @@ impl TimeHistory {
             || self.hold.is_none() && lead_ns > HOLD_NS
     }
 
-    /// Counts the time between two log entries toward the hold. A pause that is much longer than the
-    /// leader's tick was an outage or a jump, and counts only as a late tick.
+    /// Counts the time between two log entries toward the hold. A pause that is much longer than
+    /// the leader's tick was an outage or a jump, and counts only as a late tick.
     pub(crate) fn count_running_time(&mut self, step_ns: u64) {
         if let Some(hold) = &mut self.hold {
             hold.left_ns = hold.left_ns.saturating_sub(step_ns.min(2 * HOLD_TICK_NS));

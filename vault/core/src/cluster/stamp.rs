@@ -163,8 +163,8 @@ impl Stamper {
         clocks
     }
 
-    /// Returns the local time, unless it has just jumped forward. A lone voter has no one to ask, so
-    /// it waits to see whether the jump is corrected.
+    /// Returns the local time, unless it has just jumped forward. A lone voter has no one to ask,
+    /// so it waits to see whether the jump is corrected.
     fn follow_alone(&mut self, local: ClockReading, course: Timestamp) -> Option<Timestamp> {
         if local.wall.since(course) > STAMP_AHEAD_NS {
             let same_jump = self.jump.filter(|jump| is_near(jump.at(local.steady_ns), local.wall));

@@ -326,8 +326,8 @@ fn exited_task_is_replaced_only_after_the_delay() {
     assert_ne!(bench.live()[0], first);
 }
 
-/// Creates a slot with the given history limit and ten tasks that exited in state `exit_state`. The next
-/// task starts running at 100 s.
+/// Creates a slot with the given history limit and ten tasks that exited in state `exit_state`. The
+/// next task starts running at 100 s.
 fn with_history(task_history: Option<u32>, exit_state: TaskState) -> Bench {
     let mut bench = Bench::with_replicas(1);
     bench.apply(

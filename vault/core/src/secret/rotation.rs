@@ -142,7 +142,8 @@ impl Schedule {
         Self { every_secs, job: None, users: None, canary: 0, length: 32, timeout_secs: 600 }
     }
 
-    /// Returns the JSON object `current` with a new password and, if users alternate, the other user.
+    /// Returns the JSON object `current` with a new password and, if users alternate, the other
+    /// user.
     pub fn next_object(
         &self,
         current: &Plaintext,

@@ -101,15 +101,15 @@ impl Attribute {
 }
 
 impl fmt::Display for Attribute {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Id => out.write_str("node.id"),
-            Self::Hostname => out.write_str("node.hostname"),
-            Self::Role => out.write_str("node.role"),
-            Self::Os => out.write_str("node.platform.os"),
-            Self::Architecture => out.write_str("node.platform.arch"),
-            Self::Label(key) => write!(out, "node.labels.{key}"),
-            Self::EngineLabel(key) => write!(out, "engine.labels.{key}"),
+            Self::Id => f.write_str("node.id"),
+            Self::Hostname => f.write_str("node.hostname"),
+            Self::Role => f.write_str("node.role"),
+            Self::Os => f.write_str("node.platform.os"),
+            Self::Architecture => f.write_str("node.platform.arch"),
+            Self::Label(key) => write!(f, "node.labels.{key}"),
+            Self::EngineLabel(key) => write!(f, "engine.labels.{key}"),
         }
     }
 }
@@ -162,9 +162,9 @@ fn machine_name(text: &str) -> String {
 }
 
 impl fmt::Display for Constraint {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operator = if self.must_match { "==" } else { "!=" };
-        write!(out, "{}{operator}{}", self.attribute, self.value)
+        write!(f, "{}{operator}{}", self.attribute, self.value)
     }
 }
 
@@ -202,8 +202,8 @@ impl Preference {
 }
 
 impl fmt::Display for Preference {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "spread={}", self.0)
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "spread={}", self.0)
     }
 }
 

@@ -58,12 +58,12 @@ impl Signal {
 }
 
 impl fmt::Display for Signal {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = usize::from(self.0).checked_sub(1).and_then(|index| NAMES.get(index));
         match (name, self.0.checked_sub(REAL_TIME_FIRST)) {
-            (Some(name), _) => write!(out, "SIG{name}"),
-            (None, Some(0) | None) => out.write_str("SIGRTMIN"),
-            (None, Some(offset)) => write!(out, "SIGRTMIN+{offset}"),
+            (Some(name), _) => write!(f, "SIG{name}"),
+            (None, Some(0) | None) => f.write_str("SIGRTMIN"),
+            (None, Some(offset)) => write!(f, "SIGRTMIN+{offset}"),
         }
     }
 }

@@ -147,8 +147,8 @@ impl ContainerStatus {
     }
 }
 
-/// The ports and resources that a container reserves. They are kept with the task, which can outlive
-/// its service by days.
+/// The ports and resources that a container reserves. They are kept with the task, which can
+/// outlive its service by days.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub reserved: Reserved,

@@ -200,8 +200,8 @@ fn sanitize(text: &mut String) {
 }
 
 impl fmt::Display for HolderKind {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::Task => "task",
             Self::Volume => "volume",
             Self::Container => "container",
@@ -211,8 +211,8 @@ impl fmt::Display for HolderKind {
 }
 
 impl fmt::Display for OnRotation {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::Nothing => "nothing",
             Self::Signal => "signal",
             Self::Restart => "restart",

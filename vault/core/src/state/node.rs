@@ -197,8 +197,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Returns whether the key that a node authenticated with (`proven_key`) is its newest key, and the
-    /// node still has older keys that can now be retired.
+    /// Returns whether the key that a node authenticated with (`proven_key`) is its newest key, and
+    /// the node still has older keys that can now be retired.
     pub fn has_old_keys(&self, id: NodeId, proven_key: KeyPin) -> bool {
         let is_newest =
             |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven_key);

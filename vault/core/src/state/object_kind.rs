@@ -25,8 +25,8 @@ impl From<Class> for ObjectKind {
 }
 
 impl fmt::Display for ObjectKind {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
             Self::Secret => "secret",
             Self::Service => "service",
             Self::Config => "config",

@@ -73,8 +73,8 @@ impl State {
     }
 
     /// Returns the epochs whose data keys must be kept, given the epochs for which keys exist
-    /// (`available`). Epochs newer than the current one are left out, except for the target epoch of a
-    /// key rotation that is in progress.
+    /// (`available`). Epochs newer than the current one are left out, except for the target epoch
+    /// of a key rotation that is in progress.
     pub fn epochs_kept(&self, available: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
         let is_rotating = self.requested_epoch != self.oldest_epoch;
         let next = is_rotating.then_some(self.requested_epoch);

@@ -43,8 +43,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns a placeholder for a certificate whose record was evicted, or lost in a restore, so that
-    /// it can be revoked. It applies to every CA, for the longest possible lifetime.
+    /// Returns a placeholder for a certificate whose record was evicted, or lost in a restore, so
+    /// that it can be revoked. It applies to every CA, for the longest possible lifetime.
     pub(crate) fn unlisted(serial: Serial, now_secs: u64) -> Self {
         Self {
             serial,

@@ -34,7 +34,8 @@ use crate::node::Daemon;
 
 /// The start of every path. Docker's paths start with `/v1.NN/`.
 pub(super) const PREFIX: &str = "/v1/";
-/// A response larger than this counts against its caller's quota, and is sent in parts of this size.
+/// A response larger than this counts against its caller's quota, and is sent in parts of this
+/// size.
 const CHUNK_BYTES: usize = 16 << 10;
 /// The limits on discarding the body of a refused request.
 const DISCARD_BYTES_MAX: usize = 8 << 20;

@@ -26,13 +26,13 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 #[derive(Debug, thiserror::Error)]
 pub enum RoleError {
     #[error(
-        "the promotion of {name} has not finished: {obstacle}. It continues in the background; to cancel it, run: coffer node demote {id}"
+        "the promotion of {name} has not finished: {blocker}. It continues in the background; to cancel it, run: coffer node demote {id}"
     )]
-    Promotion { id: NodeId, name: String, obstacle: Blocker },
+    Promotion { id: NodeId, name: String, blocker: Blocker },
     #[error(
-        "the demotion of {name} has not finished: {obstacle}. It continues in the background; keep the node running until \"coffer status\" no longer lists it"
+        "the demotion of {name} has not finished: {blocker}. It continues in the background; keep the node running until \"coffer status\" no longer lists it"
     )]
-    Demotion { name: String, obstacle: Blocker },
+    Demotion { name: String, blocker: Blocker },
     #[error("the role of {0} was changed again by another command: see coffer node ls")]
     Overtaken(String),
 }
@@ -116,8 +116,8 @@ impl Daemon {
         };
         let blocker = blocker.unwrap_or(Blocker::Committing);
         match role {
-            Role::Manager => RoleError::Promotion { id, name, obstacle: blocker },
-            Role::Worker => RoleError::Demotion { name, obstacle: blocker },
+            Role::Manager => RoleError::Promotion { id, name, blocker },
+            Role::Worker => RoleError::Demotion { name, blocker },
         }
     }
 

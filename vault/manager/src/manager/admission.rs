@@ -286,8 +286,8 @@ impl Manager {
         Ok(id)
     }
 
-    /// Issues a certificate for a node's new key, with the role in the node's record. `proven_key` is
-    /// the key that the node authenticated with. Afterward, the node may use either of the two
+    /// Issues a certificate for a node's new key, with the role in the node's record. `proven_key`
+    /// is the key that the node authenticated with. Afterward, the node may use either of the two
     /// keys.
     pub async fn renew(
         &self,

@@ -190,8 +190,8 @@ impl Manager {
 
     fn pending_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
         let Some(pending) = &cluster.pending_unlock_key else { return Ok(None) };
-        // Do not use `open_own` here. It may fall back to a newer view, in which the pending key
-        // could have a different version.
+        // Do not use `open_internal` here. It may fall back to a newer view, in which the pending
+        // key could have a different version.
         let context = Cluster::seal_context(cluster.id, Kind::PendingUnlockKey);
         parse_key(&self.open_plain(&context, &pending.key)?, pending.version).map(Some)
     }

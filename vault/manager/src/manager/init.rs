@@ -222,7 +222,7 @@ pub(crate) fn generate_identity(
     Ok((issued, credentials))
 }
 
-/// Like `own_identity`, but for a root whose key is held only by an external CA.
+/// Like `generate_identity`, but for a root whose key is held only by an external CA.
 pub(crate) async fn identity_from_external_ca(
     cluster: &Cluster,
     node: NodeId,

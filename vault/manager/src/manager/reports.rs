@@ -47,7 +47,8 @@ impl Reports {
         self.newer_than(manager, REPORT_CACHE_TTL).await
     }
 
-    /// Returns the other managers' reports, and first requests new ones if they have reached `max_age`.
+    /// Returns the other managers' reports, and first requests new ones if they have reached
+    /// `max_age`.
     pub async fn newer_than(&self, manager: &Manager, max_age: Duration) -> Arc<PeerReports> {
         // Concurrent callers wait here and share the same responses.
         let mut newest = self.newest.lock().await;

@@ -128,8 +128,8 @@ impl Manager {
             .map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
     }
 
-    /// Applies the action from `volume_news`, if there is one, and returns the volumes whose
-    /// consumers the node may restart now.
+    /// Applies the action from `volume_report_action`, if there is one, and returns the volumes
+    /// whose consumers the node may restart now.
     pub async fn restart_turns(
         &self,
         node: NodeId,

@@ -316,7 +316,8 @@ async fn start_exec(
     let exec = match response.map(|response| response["Id"].as_str().map(str::to_owned)) {
         Ok(Some(exec)) => exec,
         failure => {
-            // The container or the engine is stopping. A command that cannot start counts as failed.
+            // The container or the engine is stopping. A command that cannot start counts as
+            // failed.
             let end = TaskEnd::Exited(125);
             daemon.send(&to_report(end).encode()).await.ok();
             return Err(failure.err().unwrap_or(LocalError::Missing("an exec ID")));

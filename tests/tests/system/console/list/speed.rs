@@ -1,7 +1,7 @@
 //! Times every kind of page on a cluster with many secrets and a long audit log.
 //!
-//! `.ci/long console` sets `COFFER_CONSOLE_SECRETS` and enforces the time limit. Without it, a small
-//! run checks only that every page loads and that its size is bounded.
+//! `.ci/long console` sets `COFFER_CONSOLE_SECRETS` and enforces the time limit. Without it, a
+//! small run checks only that every page loads and that its size is bounded.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};

@@ -19,7 +19,8 @@ fn has_secret(node: &Node, name: &str) -> bool {
     node.coffer(&["secret", "inspect", name]).code == Some(0)
 }
 
-/// Starts two stopped managers several times, so that their term is higher than the third manager's.
+/// Starts two stopped managers several times, so that their term is higher than the third
+/// manager's.
 fn elect_several_times(managers: [&WatchedNode<'_>; 2]) {
     for round in 0..4 {
         if round > 0 {

@@ -31,7 +31,8 @@ impl Voter {
         ClockReading { wall: wall.plus(self.steady_ns), steady_ns: self.steady_ns }
     }
 
-    /// Returns the times, given how far the reachable clocks are ahead, starting with the local one.
+    /// Returns the times, given how far the reachable clocks are ahead, starting with the local
+    /// one.
     fn times(&mut self, offsets_secs: &[i64]) -> Times {
         for (raft_id, offset) in (1..).zip(&offsets_secs[1..]) {
             self.stamper.record_peer(raft_id, self.reading(*offset), 0);

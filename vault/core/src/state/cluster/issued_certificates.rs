@@ -76,8 +76,8 @@ impl IssuedCertificates {
         self.by_digest.contains_key(&certificate)
     }
 
-    /// Returns whether a certificate issued at `issued_secs` should be among the retained records but
-    /// is missing.
+    /// Returns whether a certificate issued at `issued_secs` should be among the retained records
+    /// but is missing.
     pub fn is_missing(&self, certificate: Digest, issued_secs: u64) -> bool {
         // Allow some slack, because external issuers backdate certificates less than managers do,
         // which makes their certificates look newer than they are.

@@ -76,13 +76,14 @@ impl State {
         }
     }
 
-    /// Returns whether `now` lies beyond a gap that the log does not contain yet. Until it does, the
-    /// ages in this state are misleading.
+    /// Returns whether `now` lies beyond a gap that the log does not contain yet. Until it does,
+    /// the ages in this state are misleading.
     pub fn is_before_gap(&self, now: Timestamp) -> bool {
         now.since(self.clock) > HOLD_NS
     }
 
-    /// Lists the expired credentials that would work again if the time went from `now` back to `to`.
+    /// Lists the expired credentials that would work again if the time went from `now` back to
+    /// `to`.
     pub fn revived_at(&self, now: Timestamp, to: Timestamp) -> Revived {
         let rewind = self.time.rewind(now, to);
         let mut revived = Revived { shortened_ns: rewind.unexplained_ns, ..Revived::default() };

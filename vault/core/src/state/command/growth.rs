@@ -150,9 +150,9 @@ impl State {
         Growth { memory_bytes: spec.memory_bytes(), tasks }
     }
 
-    /// Rejects a change that would exceed the memory budget or the task limit. `in_flight` is the growth
-    /// of all in-flight changes, including this one. The last 10% of each limit is reserved for
-    /// root, so that no other caller can keep root from rotating a secret or running a service.
+    /// Rejects a change that would exceed the memory budget or the task limit. `in_flight` is the
+    /// growth of all in-flight changes, including this one. The last 10% of each limit is reserved
+    /// for root, so that no other caller can keep root from rotating a secret or running a service.
     pub fn check_capacity(
         &self,
         actor: Option<&Actor>,

@@ -11,7 +11,7 @@ use crate::state::command::{Outcome, Refusal};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OutcomeCache {
     outcomes: OrdMap<RequestId, Outcome>,
-    /// The request IDs in arrival order. Invariant: contains each key of `answers` exactly once.
+    /// The request IDs in arrival order. Invariant: contains each key of `outcomes` exactly once.
     order: Vector<RequestId>,
     /// The total number of objects that the cached outcomes refer to.
     object_count: usize,

@@ -60,17 +60,17 @@ pub struct DeliveryProblems {
 }
 
 impl fmt::Display for Lag {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Delivering => out.write_str("the new version has not reached it yet"),
+            Self::Delivering => f.write_str("the new version has not reached it yet"),
             Self::Unconfirmed => {
-                out.write_str("its node has not reported its containers since the version changed")
+                f.write_str("its node has not reported its containers since the version changed")
             }
-            Self::NodeDown => out.write_str("its node is down"),
-            Self::Pinned => out.write_str("it is pinned until its service is updated"),
-            Self::NeedsRestart => out.write_str("it keeps this version until you restart it"),
-            Self::AwaitsRestart => out.write_str("it is waiting for its restart"),
-            Self::RestartFailed(reason) => write!(out, "restarts have stopped: {reason}"),
+            Self::NodeDown => f.write_str("its node is down"),
+            Self::Pinned => f.write_str("it is pinned until its service is updated"),
+            Self::NeedsRestart => f.write_str("it keeps this version until you restart it"),
+            Self::AwaitsRestart => f.write_str("it is waiting for its restart"),
+            Self::RestartFailed(reason) => write!(f, "restarts have stopped: {reason}"),
         }
     }
 }

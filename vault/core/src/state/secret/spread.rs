@@ -61,19 +61,19 @@ impl RecipientStatus {
 }
 
 impl fmt::Display for RecipientStatus {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Settled => Ok(()),
-            Self::Exempt(label @ VersionRef::Label(_)) => write!(out, "it follows @{label}"),
-            Self::Exempt(number) => write!(out, "it is pinned to version {number}"),
-            Self::Starting => out.write_str("it is starting"),
-            Self::Stopping => out.write_str("it is stopping"),
-            Self::JobRunning => out.write_str("it keeps this version until its job finishes"),
-            Self::UpdatePaused => out.write_str("its service's update is paused after a failure"),
+            Self::Exempt(label @ VersionRef::Label(_)) => write!(f, "it follows @{label}"),
+            Self::Exempt(number) => write!(f, "it is pinned to version {number}"),
+            Self::Starting => f.write_str("it is starting"),
+            Self::Stopping => f.write_str("it is stopping"),
+            Self::JobRunning => f.write_str("it keeps this version until its job finishes"),
+            Self::UpdatePaused => f.write_str("its service's update is paused after a failure"),
             Self::LoadFailed => {
-                out.write_str("it could not load the new version: check its node's log")
+                f.write_str("it could not load the new version: check its node's log")
             }
-            Self::Lagging(lag) => lag.fmt(out),
+            Self::Lagging(lag) => lag.fmt(f),
         }
     }
 }

@@ -16,8 +16,8 @@ pub struct Tasks {
     /// entry per task.
     by_service: OrdSet<(ServiceId, u64, TaskId)>,
     by_node: OrdSet<(NodeId, TaskId)>,
-    /// The number of each service's tasks that hold each version. Invariant: the counts match `all`
-    /// and are never 0.
+    /// The number of each service's tasks that hold each version. Invariant: the counts match
+    /// `by_id` and are never 0.
     held: OrdMap<(ObjectId, u32, ServiceId), u64>,
 }
 

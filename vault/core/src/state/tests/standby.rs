@@ -74,7 +74,8 @@ fn secret(state: &State) -> &Secret {
     state.any_value(id(5)).unwrap()
 }
 
-/// Asserts that a round waits for a reason that contains `text` or, if that is empty, does not wait.
+/// Asserts that a round waits for a reason that contains `text` or, if that is empty, does not
+/// wait.
 #[track_caller]
 fn assert_waits(state: &State, text: &str) {
     let reason = state

@@ -61,7 +61,8 @@ pub struct Blocker {
 pub struct CertificateProblems {
     /// The services with a failed or overdue renewal, or a failed notification.
     pub failing: Vec<String>,
-    /// The services whose programs were not notified, and whose old certificate expires or is revoked.
+    /// The services whose programs were not notified, and whose old certificate expires or is
+    /// revoked.
     pub unloaded: Vec<String>,
     /// The services with an expired certificate on a node that is down, each with that node.
     pub cut_off: BTreeSet<(String, String)>,
@@ -78,8 +79,8 @@ impl Rights {
         self.may(Verb::See, Kind::Cert, record.request.scope()) || self.oversees(record)
     }
 
-    /// Returns whether the caller is an admin over a certificate's profile. Such an admin may see and
-    /// revoke it, whichever service the requester named.
+    /// Returns whether the caller is an admin over a certificate's profile. Such an admin may see
+    /// and revoke it, whichever service the requester named.
     pub(in crate::state) fn oversees(&self, record: &Record) -> bool {
         let profile = &record.request.profile;
         profile != DEFAULT_PROFILE && self.may(Verb::Write, Kind::Cert, profile)

@@ -107,7 +107,8 @@ impl Listing<'_> {
         Ok(page)
     }
 
-    /// Returns a page, in which an empty value holds the slot of each subfolder, and the subfolders.
+    /// Returns a page, in which an empty value holds the slot of each subfolder, and the
+    /// subfolders.
     async fn in_folder(&self, folder: &str) -> Result<(Page<v1::Secret>, Vec<String>), Status> {
         let after = &self.request.after;
         let (_, limit) = convert::page(self.request.limit, "");

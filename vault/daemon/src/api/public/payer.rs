@@ -1,5 +1,5 @@
-//! Charges a connection's slot and CPU time to the sender of its latest request. That is an identity
-//! if the request had a valid token, and otherwise the source address.
+//! Charges a connection's slot and CPU time to the sender of its latest request. That is an
+//! identity if the request had a valid token, and otherwise the source address.
 
 use std::future::poll_fn;
 use std::pin::pin;

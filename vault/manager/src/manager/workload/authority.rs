@@ -276,8 +276,8 @@ fn require_renewable(
     )).into())
 }
 
-/// Moves revocations to `now` at the latest. The cluster's time may have been ahead, and some clients
-/// ignore a future date.
+/// Moves revocations to `now` at the latest. The cluster's time may have been ahead, and some
+/// clients ignore a future date.
 fn backdate(revocations: &mut [Revocation], now: Timestamp) {
     for revocation in revocations {
         revocation.at_secs = revocation.at_secs.min(now.secs());

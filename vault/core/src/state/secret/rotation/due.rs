@@ -196,8 +196,8 @@ impl<'a> Round<'a> {
         job.map_or_else(roll_out, |job| self.after_job(job, since, roll_out))
     }
 
-    /// Continues with `next` once a run of the job that began after log index `since` has succeeded.
-    /// It does not matter who started that run.
+    /// Continues with `next` once a run of the job that began after log index `since` has
+    /// succeeded. It does not matter who started that run.
     fn after_job(
         &self,
         job: &Service,
@@ -219,8 +219,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Describes the failure of the job's current run. It leaves out the task's own error, which can
-    /// quote the output of a health check.
+    /// Describes the failure of the job's current run. It leaves out the task's own error, which
+    /// can quote the output of a health check.
     fn job_failure(&self, job: &Service, progress: JobProgress) -> Option<Failure> {
         let name = &job.spec.name;
         let timeout_secs = self.rotation.schedule.timeout_secs;

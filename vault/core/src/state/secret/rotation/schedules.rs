@@ -62,7 +62,8 @@ impl State {
         let refuse =
             |reason| invalid(format!("cannot schedule secret '{}': {reason}", secret.name));
         let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
-        // The job may be created later, since it cannot be granted a secret that does not exist yet.
+        // The job may be created later, since it cannot be granted a secret that does not exist
+        // yet.
         let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
         if let Some(reason) =
             self.value_problem(secret, &schedule, stamp.at).or_else(|| job_problem(job?, secret))
